@@ -1,7 +1,10 @@
 //! The invalidation interface to a cache above the client; in a mount, the kernel.
 
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
-use futures::future::BoxFuture;
+use futures::{
+    future::BoxFuture,
+    stream::{BoxStream, unfold},
+};
 use std::fmt;
 
 /// A cache of this client's results, which must be invalidated along with the client's own.
@@ -20,6 +23,14 @@ pub trait CacheHolder: Send + Sync + fmt::Debug {
     /// write holds some of its pages. Those pages are empty, and later ones in the range may still
     /// be cached.
     fn forget_bytes(&self, inode: InodeId, range: FileRange) -> BoxFuture<'static, bool>;
+
+    /// Invalidates a file range; the stream ends when that is complete. Until then it yields whenever a
+    /// locked page blocks it: `true` if a read holds pages of the range.
+    fn forget_pages(&self, inode: InodeId, range: FileRange) -> BoxStream<'_, bool> {
+        Box::pin(unfold((), move |()| async move {
+            (!self.forget_bytes(inode, range).await).then_some((false, ()))
+        }))
+    }
 
     /// Invalidates the attributes of `inodes`, and `names`, which are grouped by directory.
     fn forget_all(

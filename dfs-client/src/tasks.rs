@@ -15,6 +15,7 @@ use crate::{
     file::{
         File, acquire,
         core::Core,
+        progress::traffic,
         table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table, scan_interval},
     },
     link::{Session, Tally},
@@ -22,7 +23,7 @@ use crate::{
 use dfs_proto::{
     change::{ACCESSES_MAX, Change},
     id::InodeId,
-    session::{BadReplica, Event, Events, Recall},
+    session::{BadReplica, Event, Events, FLUSH_PROGRESSES, Recall},
 };
 use futures::future::{BoxFuture, FutureExt, join, join_all};
 use std::{
@@ -32,7 +33,7 @@ use std::{
 };
 use tokio::{
     sync::{mpsc, watch},
-    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
+    time::{MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -226,13 +227,19 @@ async fn renew(
     after: u64,
     mut losses: watch::Receiver<u64>,
 ) {
-    let mut committed = 0;
+    let (mut committed, mut moved) = (0, traffic(core));
     loop {
-        let _ = timeout(
-            RENEWAL.min(core.master.lease_term(session) / 3),
-            losses.changed(),
-        )
-        .await;
+        let interval = RENEWAL.min(core.master.lease_term(session) / 3);
+        let is_linked = timeout(interval, losses.changed()).await.is_err();
+        if is_linked && table.all().iter().any(|file| file.is_stuck()) {
+            // The recall cannot be acknowledged, so the master must see the leases expire.
+            continue;
+        }
+        if std::mem::replace(&mut moved, traffic(core)) < moved {
+            let (master, session) = (core.master.clone(), session.clone());
+            core.runtime
+                .spawn(async move { master.committed(&session, FLUSH_PROGRESSES).await });
+        }
         let reply = loop {
             match core.master.events(session, after).await {
                 Ok(reply) => break reply,
@@ -248,8 +255,7 @@ async fn renew(
             let (core, table, session) = (core.clone(), table.clone(), session.clone());
             // This may be slow, and must continue after the renewal loop is cancelled.
             core.runtime.clone().spawn(async move {
-                let until = Instant::now() + session.timing.commit();
-                commit_all(&core, &table, (&session, committed), until).await;
+                commit_all(&core, &table, (&session, committed)).await;
             });
         }
     }
@@ -258,12 +264,12 @@ async fn renew(
 /// Commits the writes made under an earlier master, and reports that without waiting for
 /// invalidations. Other clients' invalidations may wait for this data, while this client waits for
 /// them.
-async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64), until: Instant) {
+async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)) {
     core.blocks.probe_chains();
     window::release(session, None).await;
     let files = table.all();
     files.iter().for_each(|file| file.claim_is_over());
-    join_all(files.iter().map(|file| file.commit_all(until))).await;
+    join_all(files.iter().map(|file| file.commit_all())).await;
     core.master.committed(session, last).await;
 }
 
@@ -286,7 +292,6 @@ async fn handle_events(
     events: Vec<Event>,
     losses: watch::Receiver<u64>,
 ) {
-    let until = Instant::now() + session.timing.commit();
     let mut recalls = Vec::new();
     let mut shares = Vec::new();
     let mut all = false;
@@ -298,13 +303,7 @@ async fn handle_events(
             Event::Share(inode, lease) => shares.push((inode, lease)),
             Event::ReturnSpace => core.grants.recall(),
             Event::LockContended(_) => {}
-            Event::Drain { release } => {
-                if release {
-                    session.window.update_leases(|leases| leases.release_all());
-                }
-                // Later recalls must not wait for a window that cannot be sent.
-                let _ = timeout(RENEWAL, core.master.drain(session, None)).await;
-            }
+            Event::Drain { release } => window::drain(core, session, release).await,
             Event::ForgetAll => {
                 core.grants.recall();
                 all = true;
@@ -329,7 +328,7 @@ async fn handle_events(
     window::release(session, Some(&recalled)).await;
     let (mut file_recalls, with_bytes) = begin_recalls(table, &recalls, shares);
     if all {
-        commit_all(core, table, (session, last), until).await;
+        commit_all(core, table, (session, last)).await;
         core.forget_names().await;
     }
     let changed = recalls.iter().filter(|recall| recall.content);
@@ -344,7 +343,7 @@ async fn handle_events(
         (one.file, one.changes) = (file, true);
     }
     let files = file_recalls.values();
-    let files = files.map(|one| one.file.give_up(one.changes, one.lease, until));
+    let files = files.map(|one| one.file.give_up(one.changes, one.lease));
     join(forgotten, join_all(files)).await;
     if file_recalls.len() >= BULK_RECALLS_MIN {
         table.awaited.notify_one();
@@ -457,7 +456,7 @@ async fn age(core: Arc<Core>, table: Arc<Table>) {
     }
 }
 
-/// Ends idle delegations of locks. Another client's next lock would otherwise end a paused session.
+/// Ends idle delegations of locks. Another client's next lock would otherwise wait for a paused session.
 async fn return_locks(table: Arc<Table>) {
     loop {
         sleep(VISIT_INTERVAL).await;

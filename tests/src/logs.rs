@@ -168,10 +168,8 @@ fn level(line: &str) -> Level {
 const LATE_ANSWER: &str = "Failed to send FUSE reply: No such file or directory";
 
 /// Timeout warnings that daemons log when the host stalls for a few seconds.
-const LATE: [&str; 4] = [
+const LATE: [&str; 2] = [
     "minion is suspect",
-    "timed out; reads may be stale",
-    "invalidation of overwritten pages timed out",
     "no master: the request exceeded its deadline",
 ];
 

@@ -1,10 +1,10 @@
 //! The read path: plans a file range, then takes its data from memory or from minions.
 
-use super::state::{Admission, Content, File, State};
+use super::state::{Content, File, State};
 use crate::{
     cache::{Extents, Part},
     error::Error,
-    link::{Reply, ask},
+    link::{Reply, Wait, ask},
     read::{
         Fetcher, LOAN_READ_BYTES_MAX, Plan, SCATTERED_MIN, Source, Span, UNIT_BYTES, Unit, Unread,
         gather, zeros,
@@ -19,8 +19,13 @@ use futures::future::try_join_all;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// Maximum attempts of a read that is repeatedly overtaken by lease recalls.
-const OVERTAKEN_MAX: u32 = 3;
+/// How long a recall waits for a read, before it passes around its pages and makes it start again.
+/// The time grows with each such start, so that continuous writers do not starve a distant reader.
+const AWAITED_MIN: Duration = Duration::from_millis(25);
+const AWAITED_MAX: Duration = Duration::from_millis(1600);
+
+/// A fetch without a lease that takes longer is checked against a new view. This time grows too.
+const UNLEASED_MIN: Duration = Duration::from_millis(100);
 
 /// The most overwritten bytes that a fetch includes to join two extents. The master punches only
 /// ranges of 32 KiB or more, so such a gap is always readable.
@@ -46,6 +51,22 @@ pub(crate) enum Use {
     Once,
 }
 
+/// Registers a read whose pages the cache holder has locked, until it is dropped.
+struct Filling<'a> {
+    file: &'a File,
+    number: u64,
+}
+
+impl Drop for Filling<'_> {
+    fn drop(&mut self) {
+        let mut state = self.file.state.lock();
+        state.pages.end_read(self.number);
+        if state.pages.is_invalidating() {
+            self.file.progress.notify_waiters();
+        }
+    }
+}
+
 impl File {
     /// The size as readers see it.
     pub(crate) fn size(&self) -> u64 {
@@ -54,13 +75,11 @@ impl File {
 
     /// The bytes of `range`, if they are all in memory or borrowed; shorter at the end of the file.
     pub(crate) fn try_read(&self, range: FileRange, how: Use) -> Option<Bytes> {
-        if self.admission(range, how) != Admission::Answer {
+        let recalls = self.state.lock().pages.recalls();
+        if !self.is_current() {
             return None;
         }
-        let (plan, recalls) = {
-            let state = self.state.lock();
-            (state.plan(range).ok()?, state.pages.recalls())
-        };
+        let plan = self.state.lock().plan(range).ok()?;
         let is_small = range.len() <= u64::from(LOAN_READ_BYTES_MAX);
         let may_borrow = is_small && plan.spans.len() <= BORROWED_SPANS_MAX;
         let at_hand = |span: &Span| match &span.source {
@@ -75,13 +94,61 @@ impl File {
         };
         let parts: Option<Vec<Bytes>> = plan.spans.iter().map(at_hand).collect();
         parts
-            .filter(|_| self.state.lock().pages.recalls() == recalls)
+            .filter(|_| how == Use::Once || self.state.lock().pages.admit(range, recalls))
             .map(gather)
     }
 
     /// Reads `range`, short at the end of the file. If `sequential`, a fetch includes the
     /// surrounding data.
     pub(crate) async fn read(
+        &self,
+        range: FileRange,
+        how: Use,
+        sequential: bool,
+    ) -> Result<Bytes, Error> {
+        if how == Use::Once {
+            return self.read_parts(range, how, sequential).await;
+        }
+        let until = Instant::now() + self.core.settings.operation_timeout;
+        let number = self.state.lock().pages.begin_read(range);
+        let _filling = Filling { file: self, number };
+        let mut awaited = AWAITED_MIN;
+        loop {
+            let may_begin = |file: &File| file.state.lock().pages.may_admit(range);
+            self.wait_until(may_begin, until, "a lease recall").await?;
+            let recalls = {
+                let pages = &mut self.state.lock().pages;
+                pages.await_read(number, self.core.now() + awaited);
+                pages.recalls()
+            };
+            let bytes = self.read_parts(range, how, sequential).await?;
+            if self.end_filling(number, range, recalls) {
+                return Ok(bytes);
+            }
+            awaited = (awaited * 4).min(AWAITED_MAX);
+        }
+    }
+
+    /// Ends read `number`, unless a recall has overtaken it. Returns whether its data may be cached.
+    fn end_filling(&self, number: u64, range: FileRange, recalls: u64) -> bool {
+        let mut state = self.state.lock();
+        if !state.pages.admit(range, recalls) {
+            state.pages.await_read(number, Duration::ZERO);
+            return false;
+        }
+        // In the same step, because no invalidation may pass around these pages any more.
+        state.pages.end_read(number);
+        let is_beside_others = !state.pages.is_invalidating() && state.pages.reads().count() > 0;
+        drop(state);
+        if is_beside_others && !self.is_leased() {
+            // Another read may block the invalidation of the whole file for a long time.
+            let forgotten = self.core.cache_holder.forget_bytes(self.inode, range);
+            self.core.runtime.spawn(forgotten);
+        }
+        true
+    }
+
+    async fn read_parts(
         &self,
         range: FileRange,
         how: Use,
@@ -115,26 +182,18 @@ impl File {
         let until = Instant::now() + self.core.settings.operation_timeout;
         let mut failed: Option<(BlockId, Unread)> = None;
         let mut wait = Duration::from_millis(10);
-        let mut overtaken = 0;
+        let mut unleased = UNLEASED_MIN;
         loop {
             self.delivered().await?;
-            let admission = self.admission(range, how);
-            match admission {
-                Admission::Answer => {}
-                Admission::Wait => {
-                    let answered = |file: &File| file.admission(range, how) != Admission::Wait;
-                    self.wait_until(answered, until, "a lease recall").await?;
-                    continue;
-                }
-                // The reply was valid when sent, despite later recalls, and a recall waits for this
-                // read.
-                Admission::Ask => drop(self.refresh_for(range).await?),
+            let asks = !self.is_current();
+            if asks {
+                self.refresh_for(range).await?;
             }
-            let (plan, recalls) = {
+            let plan = {
                 let state = self.state.lock();
                 let mut plan = state.plan(range);
                 if let Err(Unplanned::Unknown(from)) = plan
-                    && admission == Admission::Ask
+                    && asks
                     && from > range.start
                 {
                     // The range has more extents than one reply holds, and the file may change
@@ -142,7 +201,7 @@ impl File {
                     range.end = from;
                     plan = state.plan(range);
                 }
-                (plan, state.pages.recalls())
+                plan
             };
             let plan = match plan {
                 Ok(plan) => plan,
@@ -155,15 +214,11 @@ impl File {
                     continue;
                 }
             };
+            let began = Instant::now();
             let (block, unread) = match fetch_all(&self.core.fetcher, &plan, sequential).await {
-                // A recall waits for cached reads, but only for a bounded time.
-                Ok(parts) if how == Use::Kept && self.state.lock().pages.recalls() > recalls => {
-                    overtaken += 1;
-                    if overtaken == OVERTAKEN_MAX {
-                        // The data was valid when the read began.
-                        self.core.cache_holder.forget_content(self.inode);
-                        return Ok((gather(parts), range.end));
-                    }
+                // Programs that know of newer writes may be waiting for the same pages by now.
+                Ok(_) if how == Use::Kept && began.elapsed() > unleased && !self.is_current() => {
+                    unleased *= 4;
                     continue;
                 }
                 Ok(parts) => return Ok((gather(parts), range.end)),
@@ -175,6 +230,8 @@ impl File {
                 let why = unread.why;
                 return Err(Error::NoReplica { block, why });
             }
+            let (inode, what) = (self.inode, "a minion with its data; see `dfs status`");
+            let _row = self.core.waits.write(Wait::File { inode, what });
             failed = Some((block, unread));
             self.state.lock().committed.invalidate_layout();
             sleep(wait).await;
@@ -182,16 +239,10 @@ impl File {
         }
     }
 
-    /// Decides whether a read of `range` may use the cached state. During an invalidation, an
-    /// admitted range is invalidated again.
-    fn admission(&self, range: FileRange, how: Use) -> Admission {
-        if let Some(admission) = self.state.lock().pages.admit(range, how == Use::Kept) {
-            return admission;
-        }
-        match self.is_leased() {
-            true => Admission::Answer,
-            false => Admission::Ask,
-        }
+    /// Whether a read may use the cached state without asking the master.
+    fn is_current(&self) -> bool {
+        let was_leased = self.state.lock().pages.was_leased();
+        was_leased.unwrap_or_else(|| self.is_leased())
     }
 
     /// Returns the fetch units of the stored parts of `range`, if its layout is cached.

@@ -19,6 +19,7 @@ mod load;
 mod locks;
 mod past;
 mod predict;
+pub(crate) mod progress;
 mod quota;
 mod range;
 mod seek;

@@ -8,18 +8,23 @@ use super::{late, send::STORE_WAIT};
 use crate::{
     file::{
         core::Core,
+        progress::Progress,
         table::{CLOSE_DELAY, CLOSE_MAX, Table, scan_interval},
     },
     link::{Reply, Session},
     outbox::Entry,
 };
 use dfs_proto::session::{
+    DRAIN_STALLED,
     batch::Deferred,
     late::{OutboxChange, Step},
 };
 use dfs_proto::{attr::Attr, change::Change, id::InodeId};
-use std::sync::Arc;
-use tokio::time::{Instant, sleep, timeout};
+use std::{sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// Maximum time without progress for which a drain delays later recalls.
+const DRAIN_WAIT: Duration = Duration::from_secs(2);
 
 /// Serves the window of each session in turn.
 pub(crate) async fn run(core: &Core, table: &Table) {
@@ -39,25 +44,50 @@ pub(crate) async fn run(core: &Core, table: &Table) {
     }
 }
 
-/// Runs beside the answer to a recall, and interrupts a window that delays it: after a lease term
-/// if the master finds no minions for it, and otherwise after a session term. Never returns.
+/// Runs beside the answer to a recall, and interrupts a window that delays it without progress: after a
+/// lease term if the master finds no minions for it, and otherwise after a session term. Never returns.
 pub(crate) async fn limit_recall(core: &Core, session: &Session) {
-    let since = Instant::now();
-    sleep(session.timing.lease).await;
+    let applied = || session.window.lock().queue.applied();
+    let mut progress = Progress::new(core, applied());
     loop {
-        let is_stuck = session
-            .window
-            .lock()
-            .queue
-            .since()
-            .is_some_and(|at| at + STORE_WAIT <= core.now());
-        if is_stuck && (core.blocks.is_starved() || since.elapsed() >= session.timing.session) {
+        let limit = match core.blocks.is_starved() {
+            true => session.timing.lease,
+            false => session.timing.session,
+        };
+        let since = session.window.lock().queue.since();
+        let is_old = since.is_some_and(|at| at + STORE_WAIT <= core.now());
+        if progress.stalled_for(applied()) >= limit && is_old {
             tracing::warn!(
                 "deferred changes will be sent late: they cannot be stored, and other clients wait"
             );
             core.master.interrupt(session);
         }
         sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Answers a `Drain`. Returns when the window is sent, or the master knows that it is not.
+pub(crate) async fn drain(core: &Core, session: &Session, release: bool) {
+    let window = &session.window;
+    if release {
+        window.update_leases(|leases| leases.release_all());
+    }
+    let Some(last) = window.unapplied(None) else {
+        return;
+    };
+    let reported = async {
+        loop {
+            Progress::until_stalled(core, || window.lock().queue.applied(), || DRAIN_WAIT).await;
+            if core.master.committed(session, DRAIN_STALLED).await {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = session.ended.cancelled() => {}
+        () = window.applied(last) => {}
+        () = reported => {}
     }
 }
 

@@ -11,6 +11,7 @@
 
 use super::drain::drain;
 use super::{
+    call::{Call, Sender},
     kernel::{Entries, Kernel},
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
     replied::{APPLY_DELAY, Replied},
@@ -20,16 +21,15 @@ use crate::handoff::Handoff;
 use dfs_client::CacheHolder;
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
 use fuser::{INodeNo, Notifier};
-use futures::future::{BoxFuture, join_all};
+use futures::{
+    future::{BoxFuture, join_all},
+    stream::{BoxStream, unfold},
+};
 use parking_lot::{Condvar, Mutex};
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
-    fs, io,
-    path::{Path, PathBuf},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    collections::{HashMap, VecDeque},
+    io,
+    sync::{Arc, OnceLock},
     thread,
     time::Duration,
 };
@@ -47,9 +47,14 @@ const ALL: FileRange = FileRange {
 /// A negative offset invalidates only the attributes.
 const ATTRIBUTES_ONLY: i64 = -1;
 
-/// Maximum wait for entry invalidation: of a few names, and of all names.
-const NAME_WAIT: Duration = Duration::from_millis(50);
+/// Maximum time that a lock of the kernel may block the invalidation of a few names, and of all names.
+/// Its holder is a request of this mount, which may be waiting for the recall.
+const NAME_WAIT: Duration = Duration::from_secs(1);
 const NAMES_WAIT: Duration = Duration::from_secs(5);
+
+/// [`NAME_WAIT`] while this mount changes another directory. A rename that waits for that one holds
+/// its other directory without a request.
+const CHANGING_WAIT: Duration = Duration::from_millis(50);
 
 /// Interval between checks whether a directory is held.
 const HELD_POLL: Duration = Duration::from_millis(5);
@@ -57,19 +62,8 @@ const HELD_POLL: Duration = Duration::from_millis(5);
 /// Entry invalidation threads; several, so that one locked directory does not block the rest.
 const NAME_THREADS: usize = 4;
 
-/// A thread seen waiting for a page in this many consecutive polls counts as blocked. The page is
-/// then locked by a write, or by a reader that is not being scheduled.
-const BLOCKED_POLLS: u32 = 2;
-const POLL: Duration = Duration::from_millis(3);
-
-/// Maximum wait for a read. The pages of a slower read are invalidated once it completes.
+/// Maximum wait of an open for reads. The kernel then drops the pages itself.
 const READS_WAIT: Duration = Duration::from_secs(1);
-
-/// Background page invalidation threads; several, so that one locked page does not block the rest.
-const PAGE_THREADS: usize = 4;
-
-/// Maximum time that a write waits for a descheduled reader of its pages.
-const READER_WAIT: Duration = Duration::from_millis(300);
 
 /// Sends invalidations to the kernel. Clones share all state.
 #[derive(Debug, Clone, Default)]
@@ -83,7 +77,6 @@ struct Shared {
     entries: Entries,
     handoff: OnceLock<Arc<Handoff>>,
     work: Mutex<Work>,
-    wake_pages: Condvar,
     wake_names: Condvar,
     /// Directories locked by operations of this mount, with the number of operations.
     held: Mutex<HashMap<InodeId, u32>>,
@@ -94,8 +87,9 @@ struct Shared {
 /// Queued invalidations.
 #[derive(Debug, Default)]
 struct Work {
-    /// Inodes whose pages are to be invalidated. The number of open files bounds the set.
-    pages: HashSet<InodeId>,
+    /// The inodes whose pages a thread is invalidating, and whether it must do so again. Each has its
+    /// own thread, because a read can block it for hours.
+    pages: HashMap<InodeId, bool>,
     names: VecDeque<Names>,
     /// Number of threads that are invalidating entries in held directories.
     held_up: usize,
@@ -108,8 +102,12 @@ struct Work {
 struct Names {
     parent: InodeId,
     names: Vec<Name>,
+    sender: Arc<Sender>,
     done: oneshot::Sender<()>,
 }
+
+/// A queued entry invalidation: its directory, its thread and its completion.
+type Queued = (InodeId, Arc<Sender>, oneshot::Receiver<()>);
 
 /// Marks directories as locked by the kernel for an operation of this mount.
 #[derive(Debug)]
@@ -126,13 +124,11 @@ impl Invalidator {
         if self.shared.kernel.set(kernel).is_err() {
             return Ok(());
         }
-        let spawn = |name: &str, work: fn(&Shared)| {
+        (0..NAME_THREADS).try_for_each(|_| {
             let shared = self.shared.clone();
-            let thread = thread::Builder::new().name(name.to_owned());
-            thread.spawn(move || work(&shared)).map(|_| ())
-        };
-        (0..PAGE_THREADS).try_for_each(|_| spawn("forget-pages", Shared::page_loop))?;
-        (0..NAME_THREADS).try_for_each(|_| spawn("forget-names", Shared::name_loop))
+            let thread = thread::Builder::new().name("forget-names".to_owned());
+            thread.spawn(move || shared.name_loop()).map(drop)
+        })
     }
 
     /// Bounds the timeout of every entry in a reply.
@@ -205,15 +201,11 @@ impl Invalidator {
         range: FileRange,
         may_hold: impl Fn() -> bool,
     ) {
-        let since = Instant::now();
         self.shared.looks.note_invalidation(inode);
-        while !Shared::invalidate_range(self.shared.clone(), inode, range).await {
+        let mut call = self.shared.invalidate_range(inode, range);
+        while !call.completes().await {
             // A page that the write itself locks has no valid data.
-            if may_hold() {
-                return;
-            }
-            if since.elapsed() >= READER_WAIT {
-                tracing::debug!(%inode, "invalidation of overwritten pages timed out");
+            if !self.shared.looks.holds(inode, range) && may_hold() {
                 return;
             }
         }
@@ -240,14 +232,21 @@ impl Invalidator {
     pub(crate) async fn list_soon(self, directory: InodeId) {
         tokio::time::sleep(APPLY_DELAY).await;
         self.shared
-            .invalidate_listings(vec![directory], READS_WAIT)
+            .invalidate_listings(vec![directory], NAME_WAIT)
             .await;
     }
 
     /// Queues an invalidation of the pages and attributes of `inode`.
     pub(crate) fn pages(&self, inode: InodeId) {
-        self.shared.work.lock().pages.insert(inode);
-        self.shared.wake_pages.notify_one();
+        if self.shared.work.lock().pages.insert(inode, true).is_some() {
+            return;
+        }
+        let shared = self.shared.clone();
+        let thread = thread::Builder::new().name("forget-pages".to_owned());
+        if let Err(error) = thread.spawn(move || shared.page_loop(inode)) {
+            self.shared.work.lock().pages.remove(&inode);
+            tracing::error!(%inode, "no thread invalidates the pages; reads may be stale: {error}");
+        }
     }
 
     /// Invalidates the pages and attributes of `inode` synchronously, waiting for reads in flight.
@@ -288,7 +287,6 @@ impl Invalidator {
     /// Stops the threads.
     pub(crate) fn stop(&self) {
         self.shared.work.lock().stopped = true;
-        self.shared.wake_pages.notify_all();
         self.shared.wake_names.notify_all();
     }
 }
@@ -338,10 +336,22 @@ impl CacheHolder for Invalidator {
     fn forget_bytes(&self, inode: InodeId, range: FileRange) -> BoxFuture<'static, bool> {
         let shared = self.shared.clone();
         Box::pin(async move {
-            shared.looks.note_invalidation(inode);
-            shared.looks.drops(inode);
-            Shared::invalidate_range(shared, inode, range).await
+            let (mut call, since) = (shared.drop_range(inode, range), Instant::now());
+            while !call.completes().await {
+                if !shared.looks.holds(inode, range) || since.elapsed() >= READS_WAIT {
+                    return false;
+                }
+            }
+            true
         })
+    }
+
+    fn forget_pages(&self, inode: InodeId, range: FileRange) -> BoxStream<'_, bool> {
+        let call = self.shared.drop_range(inode, range);
+        Box::pin(unfold(call, move |mut call| async move {
+            let is_blocked = !call.completes().await;
+            is_blocked.then(|| (self.shared.looks.holds(inode, range), call))
+        }))
     }
 
     fn forget_all(
@@ -357,7 +367,7 @@ impl CacheHolder for Invalidator {
                 .for_each(|inode| shared.notify_attributes(inode));
             let listed = names.iter().map(|(parent, _)| *parent).collect();
             shared.invalidate_listings(listed, NAMES_WAIT).await;
-            let queue = |(parent, names)| (parent, shared.name_soon(parent, names));
+            let queue = |(parent, names)| shared.name_soon(parent, names);
             let queued = names.into_iter().map(queue).collect();
             shared.await_names(queued, NAMES_WAIT).await;
         })
@@ -388,12 +398,6 @@ impl CacheHolder for Invalidator {
     }
 }
 
-/// Whether a thread, by its folder in /proc, is in uninterruptible sleep. During a notification,
-/// only a page lock causes that.
-fn waits_for_page(thread: &Path) -> bool {
-    dfs_host::procfs::state(thread.display()) == Some('D')
-}
-
 impl Shared {
     /// Whether the kernel has applied a reply. A reply wakes its thread, which neither sends a request
     /// nor sleeps interruptibly before it has applied the reply.
@@ -405,11 +409,11 @@ impl Shared {
     /// Invalidates the recalled state and waits, except for entries in locally held directories.
     async fn forget(self: &Arc<Self>, recalls: &[Recall], places: &[(InodeId, Name)]) {
         let mut queued = Vec::new();
-        let mut names = |parent, names| queued.push((parent, self.name_soon(parent, names)));
+        let mut names = |parent, names| queued.push(self.name_soon(parent, names));
         for recall in recalls {
             self.notify_attributes(recall.inode);
             if recall.whole || !recall.names.is_empty() {
-                self.invalidate_listings(vec![recall.inode], READS_WAIT)
+                self.invalidate_listings(vec![recall.inode], NAME_WAIT)
                     .await;
             }
             if !recall.names.is_empty() {
@@ -418,20 +422,34 @@ impl Shared {
         }
         // Force a lookup, because the kernel checks a setattr against its cached owner.
         (places.iter()).for_each(|(parent, name)| names(*parent, vec![name.clone()]));
-        // A slower invalidation is blocked by a newer operation, and completes after it.
-        self.await_names(queued, NAME_WAIT).await;
+        let within = match self.held.lock().is_empty() {
+            true => NAME_WAIT,
+            false => CHANGING_WAIT,
+        };
+        self.await_names(queued, within).await;
     }
 
     /// Waits for queued entry invalidations, except in directories that are or become locally held.
-    async fn await_names(&self, queued: Vec<(InodeId, oneshot::Receiver<()>)>, within: Duration) {
-        let until = Instant::now() + within;
-        for (parent, mut done) in queued {
-            while !self.is_held(parent) && Instant::now() < until {
-                if timeout(HELD_POLL, &mut done).await.is_ok() {
-                    break;
+    /// Only the time in which the kernel blocks them counts towards `within`.
+    async fn await_names(&self, queued: Vec<Queued>, within: Duration) {
+        let mut blocked = Duration::ZERO;
+        for (parent, sender, mut done) in queued {
+            while !self.is_held(parent) && timeout(HELD_POLL, &mut done).await.is_err() {
+                if sender.is_blocked().unwrap_or_else(|| self.is_unserved()) {
+                    blocked += HELD_POLL;
+                    if blocked >= within {
+                        tracing::debug!(%parent, "names expire once their directory is unlocked");
+                        break;
+                    }
                 }
             }
         }
+    }
+
+    /// Whether no thread is free to invalidate entries.
+    fn is_unserved(&self) -> bool {
+        let work = self.work.lock();
+        self.kernel.get().is_none() || work.stopped || work.busy == NAME_THREADS
     }
 
     fn is_held(&self, directory: InodeId) -> bool {
@@ -439,30 +457,29 @@ impl Shared {
     }
 
     /// Queues entry invalidations. The receiver signals completion.
-    fn name_soon(&self, parent: InodeId, names: Vec<Name>) -> oneshot::Receiver<()> {
+    fn name_soon(&self, parent: InodeId, names: Vec<Name>) -> Queued {
+        let sender = Arc::<Sender>::default();
         let (done, invalidated) = oneshot::channel();
         let names = Names {
             parent,
             names,
+            sender: sender.clone(),
             done,
         };
         self.work.lock().names.push_back(names);
         self.wake_names.notify_one();
-        invalidated
+        (parent, sender, invalidated)
     }
 
-    fn page_loop(&self) {
+    fn page_loop(&self, inode: InodeId) {
         loop {
             let mut work = self.work.lock();
-            while work.pages.is_empty() && !work.stopped {
-                self.wake_pages.wait(&mut work);
-            }
-            if work.stopped {
+            if work.stopped || work.pages.insert(inode, false) != Some(true) {
+                work.pages.remove(&inode);
                 return;
             }
-            let next = work.pages.extract_if(|_| true).next();
             drop(work);
-            next.inspect(|inode| self.notify_file(*inode));
+            self.notify_file(inode);
         }
     }
 
@@ -489,6 +506,7 @@ impl Shared {
             let (Some(next), Some(kernel)) = (next, self.kernel.get()) else {
                 continue;
             };
+            next.sender.begin();
             for name in &next.names {
                 // ENOENT: the kernel has not cached the name. ENOTSUP: it caches no name.
                 if let Err(error) = kernel.expire(next.parent, name) {
@@ -502,38 +520,18 @@ impl Shared {
         }
     }
 
-    /// See [`CacheHolder::forget_bytes`].
-    async fn invalidate_range(shared: Arc<Shared>, inode: InodeId, range: FileRange) -> bool {
-        let thread = Arc::new(OnceLock::new());
-        let late = Arc::new(AtomicBool::new(false));
-        let (here, there, gone_on) = (shared.clone(), thread.clone(), late.clone());
-        // Use the blocking pool: the call can block for as long as a write waits.
-        let mut invalidated = tokio::task::spawn_blocking(move || {
-            let _ = there.set(fs::read_link("/proc/thread-self").unwrap_or_default());
-            here.notify_range(inode, range);
-            if gone_on.load(Ordering::Acquire) {
-                here.looks.drops(inode);
-            }
-        });
-        let since = Instant::now();
-        let mut held_up = 0;
-        while held_up < BLOCKED_POLLS && since.elapsed() < READS_WAIT {
-            // The join fails only when the process exits.
-            if timeout(POLL, &mut invalidated).await.is_ok() {
-                return true;
-            }
-            // A read unlocks its pages when it is answered, so keep waiting for it.
-            let reads = shared.looks.holds(inode, range);
-            let waits = !reads
-                && thread
-                    .get()
-                    .is_some_and(|thread: &PathBuf| waits_for_page(thread));
-            held_up = if waits { held_up + 1 } else { 0 };
-        }
-        // The invalidation continues in the background, and may drop pages written after this
-        // point.
-        late.store(true, Ordering::Release);
-        false
+    /// Like [`Shared::invalidate_range`], and counts the invalidation.
+    fn drop_range(self: &Arc<Self>, inode: InodeId, range: FileRange) -> Call {
+        self.looks.note_invalidation(inode);
+        self.looks.drops(inode);
+        self.invalidate_range(inode, range)
+    }
+
+    fn invalidate_range(self: &Arc<Self>, inode: InodeId, range: FileRange) -> Call {
+        let (shared, looks) = (self.clone(), self.looks.clone());
+        // An abandoned invalidation may drop pages that are written later.
+        let late = move || looks.drops(inode);
+        Call::start(move || shared.notify_range(inode, range), late)
     }
 
     /// Invalidates a range of pages, and the attributes.
@@ -554,17 +552,17 @@ impl Shared {
         self.notify_inode(inode, ATTRIBUTES_ONLY, 0);
     }
 
-    /// Invalidates directory pages and attributes, continuing in the background after `within`.
-    /// Avoids request threads: a readdir into an mmap buffer holds such a page during its page
-    /// fault.
+    /// Invalidates directory pages and attributes, in the background if blocked after `within`.
+    /// A readdir into an mmap buffer holds such a page during its page fault.
     async fn invalidate_listings(self: &Arc<Self>, directories: Vec<InodeId>, within: Duration) {
         let shared = self.clone();
-        let task = tokio::task::spawn_blocking(move || {
+        let notify = move || {
             directories
-                .into_iter()
-                .for_each(|one| shared.notify_listing(one));
-        });
-        let _ = timeout(within, task).await;
+                .iter()
+                .for_each(|one| shared.notify_listing(*one))
+        };
+        let (mut call, until) = (Call::start(notify, || {}), Instant::now() + within);
+        while !call.completes().await && Instant::now() < until {}
     }
 
     fn notify_listing(&self, directory: InodeId) {

@@ -1,5 +1,6 @@
 //! Invalidation of the kernel's caches, and its timing relative to requests in flight.
 
+mod call;
 mod drain;
 mod fills;
 mod invalidate;

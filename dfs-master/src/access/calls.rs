@@ -134,7 +134,7 @@ impl Trust for TrustService {
         identities: Vec<IdentityId>,
         lose_blocks: bool,
     ) -> Result<Revocation, FsError> {
-        self.leader.sessions.drain_all().await?;
+        self.leader.sessions.drain_owned(&identities).await?;
         self.cut_off(
             identities,
             Terms {

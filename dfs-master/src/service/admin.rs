@@ -356,7 +356,7 @@ impl Admin for AdminService {
 
     async fn backup(self, _: Context, at: Option<StreamSpot>) -> Result<BackupPart, FsError> {
         if at.is_none() {
-            self.leader.sessions.drain_all().await?;
+            self.leader.sessions.drain_patiently().await?;
         }
         stream::backup(&self.leader.standby, at).await
     }

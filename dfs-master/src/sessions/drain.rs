@@ -1,40 +1,90 @@
 //! Makes sessions send their deferred changes, before a read without leases or a change of rules.
+//!
+//! A session that renews is awaited, unless it reports that it cannot send them. A silent one is awaited
+//! until its lease is over. Its changes are then late ones.
 
-use super::state::Sessions;
-use dfs_meta::command::Act;
+use super::{state::Sessions, table::Heard};
+use dfs_meta::{command::Act, tables::rows::SessionRow};
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     name::Name,
-    session::Event,
+    session::{DRAIN_STALLED, Event, FLUSH_PROGRESSES},
 };
-use std::{ops::Range, time::Duration};
-use tokio::time::{Instant, timeout_at};
+use dfs_trust::IdentityId;
+use futures::future::join_all;
+use std::{collections::HashMap, time::Duration};
+use tokio::time::timeout;
 
-/// Maximum wait for deferred changes before an administrator's read. A healthy session needs
-/// milliseconds.
-const DRAIN_WAIT: Duration = Duration::from_millis(250);
-/// Maximum further wait for a session that defers changes of a path. A live one answers within 2 s.
-const PATH_WAIT: Duration = Duration::from_secs(4);
-/// Maximum wait for deferred changes before a quota or policy changes.
+/// Maximum wait for sessions that cannot have changed a path. A healthy one needs milliseconds.
+const BYSTANDER_WAIT: Duration = Duration::from_millis(250);
+/// Maximum wait of a session's own request for a drain, which may in turn be waiting for that request.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
-/// Maximum wait for deferred changes before a requested snapshot.
-const SNAPSHOT_WAIT: Duration = Duration::from_secs(10);
+/// The drains that a session may report as stalled, each after 2 s. They cover a change of minions.
+const STALLS_MAX: u32 = 3;
+
+/// The latest reports of sessions about their flushes.
+#[derive(Debug, Default)]
+pub(crate) struct FlushReports {
+    /// When each session reported a stalled drain.
+    stalled: HashMap<SessionId, Duration>,
+    /// When an inherited session reported progress with its commits.
+    pub(super) inherited: Duration,
+}
+
+/// The sessions that have not sent their changes.
+#[derive(Debug, Default)]
+struct Undrained {
+    silent: Vec<SessionId>,
+    stalled: Vec<SessionId>,
+}
 
 impl Sessions {
-    /// Waits briefly for the deferred changes of all sessions, for a reader that takes no leases.
-    pub(crate) async fn drain_all(&self) -> Result<(), FsError> {
-        self.drain(|_, _| true, false, DRAIN_WAIT).await.map(drop)
+    /// Takes a session's `committed` call.
+    pub(crate) fn note_flush(&self, session: SessionId, number: u64) {
+        let (now, mut table, mut reports) = (self.now(), self.table.lock(), self.flushes.lock());
+        match number {
+            FLUSH_PROGRESSES => {
+                table.note_progress(session, now);
+                if table.is_uncommitted(session) {
+                    reports.inherited = now;
+                }
+            }
+            DRAIN_STALLED => {
+                reports.stalled.insert(session, now);
+                reports.stalled.retain(|one, _| table.is_open(*one));
+            }
+            event => table.committed(session, event),
+        }
     }
 
-    /// Like [`Sessions::drain_all`], but waits longer for a session that may have changed a name of
-    /// `path`, which starts at `root`.
+    /// Waits for the deferred changes of all sessions, for a reader that takes no leases. Fails if a
+    /// live session cannot send them.
+    pub(crate) async fn drain_all(&self) -> Result<(), FsError> {
+        self.drain_or_fail(|_, _| true).await
+    }
+
+    /// Like [`Sessions::drain_all`], for the sessions of these identities.
+    pub(crate) async fn drain_owned(&self, owners: &[IdentityId]) -> Result<(), FsError> {
+        self.drain_or_fail(|_, row| row.owner.is_some_and(|owner| owners.contains(&owner)))
+            .await
+    }
+
+    /// Like [`Sessions::drain_all`], for the session that may be creating `inode`.
+    pub(crate) async fn drain_creator(&self, inode: InodeId) -> Result<(), FsError> {
+        self.drain_or_fail(|_, row| row.ids.as_ref().is_some_and(|ids| ids.contains(&inode.0)))
+            .await
+    }
+
+    /// Like [`Sessions::drain_all`], for the sessions that may have changed a name of `path`, which
+    /// starts at `root`. Waits briefly for the other sessions.
     pub(crate) async fn drain_path(&self, root: InodeId, path: &[u8]) -> Result<(), FsError> {
-        let mut late = self.drain(|_, _| true, false, DRAIN_WAIT).await?;
+        if let Ok(drained) = timeout(BYSTANDER_WAIT, self.drain_all()).await {
+            return drained;
+        }
         let (mut at, mut searched) = (root, Vec::new());
         for part in path.split(|byte| *byte == b'/') {
             let next = match part {
-                _ if late.is_empty() => return Ok(()),
                 b"" | b"." => continue,
                 b".." if at == root => continue,
                 b".." => self.reader.parent(at),
@@ -44,65 +94,98 @@ impl Sessions {
             let Ok(next) = next else { break };
             at = next.answer.inode;
         }
-        late.retain(|session| {
+        self.drain_or_fail(|session, _| {
             let leases = self.leases.lock();
-            searched.iter().any(|at| leases.writes(*session, *at))
-        });
-        self.drain(|session, _| late.contains(&session), false, PATH_WAIT)
-            .await
-            .map(drop)
+            searched.iter().any(|at| leases.writes(session, *at))
+        })
+        .await
     }
 
-    /// Like [`Sessions::drain_all`], but also waits for a session that has much to send. Returns the
-    /// sessions that have not answered.
+    /// Like [`Sessions::drain_all`], for a request that must not depend on any mount. Returns the
+    /// sessions that have not sent their changes.
     pub(crate) async fn drain_patiently(&self) -> Result<Vec<SessionId>, FsError> {
-        self.drain(|_, _| true, false, SNAPSHOT_WAIT).await
+        self.drain_or_warn(false).await
     }
 
-    /// Waits briefly for the session that may be creating `inode`.
-    pub(crate) async fn drain_creator(&self, inode: InodeId) -> Result<(), FsError> {
-        self.drain(|_, ids| ids.contains(&inode.0), false, DRAIN_WAIT)
-            .await
-            .map(drop)
-    }
-
-    /// Proposes a change of a quota or policy, after all sessions have stopped deferring changes.
+    /// Proposes a change of a quota or policy, after all sessions have stopped deferring changes. The
+    /// new rule may be the remedy for a stalled session.
     pub(crate) async fn change_rule(&self, act: Act) -> Result<(), FsError> {
         let _no_new_leases = self.rule_changes.clone();
-        self.stop_deferring().await?;
+        self.drain_or_warn(true).await?;
         self.act(act).await.map(drop)
     }
 
-    /// Makes all sessions release their write leases for deferred changes, and send those changes.
+    /// Makes all sessions release their write leases for deferred changes. A slow session does so after
+    /// the return, which the margin of its quota covers.
     pub(crate) async fn stop_deferring(&self) -> Result<(), FsError> {
-        self.drain(|_, _| true, true, RELEASE_WAIT).await.map(drop)
+        let drained = timeout(RELEASE_WAIT, self.drain(|_, _| true, true)).await;
+        drained.map_or(Ok(()), |drained| drained.map(drop))
     }
 
-    /// Sends [`Event::Drain`] to the sessions that are `chosen` by id and by unused inode ids, and
-    /// waits at most `within`.
+    async fn drain_or_warn(&self, release: bool) -> Result<Vec<SessionId>, FsError> {
+        let Undrained { silent, stalled } = self.drain(|_, _| true, release).await?;
+        for session in &stalled {
+            tracing::warn!(%session, "a request proceeds without the changes that a session cannot send");
+        }
+        Ok([silent, stalled].concat())
+    }
+
+    async fn drain_or_fail(
+        &self,
+        chosen: impl Fn(SessionId, &SessionRow) -> bool,
+    ) -> Result<(), FsError> {
+        let Some(&session) = self.drain(chosen, false).await?.stalled.first() else {
+            return Ok(());
+        };
+        let host = self.reader.session(session)?.map(|row| row.host);
+        Err(FsError::Unavailable(format!(
+            "the mount on {} cannot send its last changes; see its log and `dfs status`",
+            host.unwrap_or_default()
+        )))
+    }
+
+    /// Drains the `chosen` ones of the sessions that defer changes.
     async fn drain(
         &self,
-        chosen: impl Fn(SessionId, &Range<u64>) -> bool,
+        chosen: impl Fn(SessionId, &SessionRow) -> bool,
         release: bool,
-        within: Duration,
-    ) -> Result<Vec<SessionId>, FsError> {
-        let mut sent = Vec::new();
-        for (session, row) in self.reader.sessions(SessionId(0), usize::MAX)? {
-            if row.ids.as_ref().is_some_and(|ids| chosen(session, ids)) {
-                let number = self
-                    .table
-                    .lock()
-                    .send_event(session, Event::Drain { release });
-                sent.extend(number.map(|number| (session, number)));
+    ) -> Result<Undrained, FsError> {
+        let mut rows = self.reader.sessions(SessionId(0), usize::MAX)?;
+        rows.retain(|(session, row)| row.ids.is_some() && chosen(*session, row));
+        let within = self.timing().recall_awaited();
+        let drains = rows
+            .iter()
+            .map(|(session, _)| timeout(within, self.drain_one(*session, release)));
+        let mut undrained = Undrained::default();
+        for (heard, (session, _)) in join_all(drains).await.into_iter().zip(&rows) {
+            match heard {
+                Ok(Some(Heard::Yes)) => {}
+                Ok(Some(_)) => undrained.silent.push(*session),
+                Ok(None) | Err(_) => undrained.stalled.push(*session),
             }
         }
-        let (deadline, mut late) = (Instant::now() + within, Vec::new());
-        for (session, number) in sent {
-            // A late session drains when it resumes.
-            if timeout_at(deadline, self.wait_until_heard(session, number)).await != Ok(true) {
-                late.push(session);
+        Ok(undrained)
+    }
+
+    /// Returns the final answer to [`Event::Drain`], or `None` if the session keeps stalling.
+    async fn drain_one(&self, session: SessionId, release: bool) -> Option<Heard> {
+        for _ in 0..STALLS_MAX {
+            let (since, event) = (self.now(), Event::Drain { release });
+            let Some(number) = self.table.lock().send_event(session, event) else {
+                return Some(Heard::Yes);
+            };
+            let heard = loop {
+                let now = self.now();
+                let heard = self.table.lock().heard(session, number, now);
+                let Heard::NotYet(mut change, until) = heard else {
+                    break heard;
+                };
+                let _ = timeout(until.saturating_sub(now), change.changed()).await;
+            };
+            if self.flushes.lock().stalled.get(&session) <= Some(&since) {
+                return Some(heard);
             }
         }
-        Ok(late)
+        None
     }
 }

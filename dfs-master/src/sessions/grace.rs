@@ -133,13 +133,14 @@ impl Sessions {
             // The session's next writes are the newest, so its own mark is obsolete.
             self.log_overtaken([(session, inode)], false).await?;
         }
-        let until = self.now() + self.timing().commit_awaited();
+        let since = self.now();
         loop {
             let mut waits = self.table.lock().yet();
             if waits.borrow_and_update().commit == 0 {
                 return Ok(());
             }
             let others = self.may_commit(session, inode)?;
+            let until = since.max(self.flushes.lock().inherited) + self.timing().commit_awaited();
             if self.now() >= until || !self.any_lives(&others) {
                 let mut opens = Vec::new();
                 for other in others {

@@ -2,6 +2,7 @@
 
 use super::{
     claim_queues::ClaimQueues,
+    drain::FlushReports,
     leases::{Leases, ReadLease},
     lock_queues::WaitQueues,
     table::SessionTable,
@@ -31,6 +32,8 @@ pub struct Sessions {
     pub table: Mutex<SessionTable>,
     /// The sessions' leases.
     pub leases: Mutex<Leases>,
+    /// Locked after `table`.
+    pub(super) flushes: Mutex<FlushReports>,
     /// Notified when a change sends recalls, or ends and releases its hold on leases.
     pub change_progress: Notify,
     /// Wait queues for write leases, and for reads of files with competing writers.
@@ -74,6 +77,7 @@ impl Sessions {
             leadership: Arc::clone(leadership),
             table: Mutex::new(table),
             leases: Mutex::new(leases),
+            flushes: Mutex::default(),
             change_progress: Notify::new(),
             claim_queues: ClaimQueues::default(),
             wait_queues: Mutex::default(),

@@ -448,6 +448,13 @@ impl SessionTable {
         since + self.timing.recall_awaited()
     }
 
+    /// Starts the time of [`SessionTable::await_writer`] again, because the flush makes progress.
+    pub fn note_progress(&mut self, session: SessionId, now: Duration) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            entry.awaited = entry.awaited.map(|(number, _)| (number, now));
+        }
+    }
+
     /// The writers that have missed the deadline of [`SessionTable::await_writer`], and the sessions
     /// whose end a cancelled request has left unfinished.
     pub fn overdue(&self, now: Duration) -> Vec<SessionId> {

@@ -35,7 +35,7 @@ pub(super) fn unavailable(error: impl ToString) -> FsError {
 
 /// Takes a snapshot after the mounts have sent their deferred changes.
 pub(crate) async fn take_snapshot(snapshots: &SnapshotState) -> Result<(), FsError> {
-    snapshots.sessions.drain_patiently().await?;
+    snapshots.sessions.drain_all().await?;
     snapshots.change_history(HistoryChange::Snapshot).await
 }
 

@@ -173,7 +173,7 @@ async fn begin(
     mode: Mode,
 ) -> Result<Result<Work, UndoAnswer>, FsError> {
     let refused = |refusal| Ok(Err(UndoState::Refused(refusal).into()));
-    snapshots.sessions.drain_patiently().await?;
+    snapshots.sessions.drain_all().await?;
     // Only an administrator takes snapshots, which could displace those of other users.
     let is_present =
         matches!(request.scope, UndoScope::At(time) if time >= snapshots.proposer.now());

@@ -139,6 +139,7 @@ pub trait Master {
 
     /// Reports to a new master that all writes before its `ForgetAll` event `number` are committed.
     /// Other sessions may then read them. This session has yet to invalidate its own cache.
+    /// Two numbers below all events report on a flush instead: `FLUSH_PROGRESSES` and `DRAIN_STALLED`.
     async fn committed(session: SessionId, number: u64) -> Result<(), FsError>;
 
     /// Reports the space grants that the session holds, and asks for space for a write. Refused with

@@ -1,9 +1,13 @@
 //! Handles a file's lease recall: commits writes and invalidates the kernel's pages before
 //! acknowledging.
 
-use crate::file::File;
+use crate::{
+    error::Error,
+    file::{File, progress::Progress},
+};
+use futures::StreamExt;
 use std::{sync::Arc, time::Duration};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep};
 
 /// Maximum time without commit progress in a recall. Other clients then stop waiting, and the data
 /// becomes a late change.
@@ -12,9 +16,12 @@ const COMMIT_WAIT: Duration = Duration::from_secs(10);
 /// The same while the master refuses new blocks. It covers a few attempts to get one.
 const STARVED_WAIT: Duration = Duration::from_secs(3);
 
-/// Invalidation time without a written page after which waiting reads proceed. After twice this time,
-/// the invalidation is abandoned.
-const INVALIDATE_WAIT: Duration = Duration::from_secs(1);
+/// The pause before a flush is repeated whose own timeout has expired.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Waiting reads proceed once an invalidation is blocked for this long. They may fill the kernel's
+/// queue, ahead of the request that holds the page.
+const YIELD_WAIT: Duration = Duration::from_secs(1);
 
 impl File {
     /// Blocks writes until [`File::give_up`], because another client wants to read or change the
@@ -33,22 +40,28 @@ impl File {
 
     /// Completes a recall: commits all writes, and invalidates the kernel's pages if `begin_recall`
     /// required it. If `changes`, the cached file state is refreshed before its next use.
-    pub(crate) async fn give_up(
-        self: &Arc<Self>,
-        changes: bool,
-        lease: Option<u64>,
-        until: Instant,
-    ) {
+    pub(crate) async fn give_up(self: &Arc<Self>, changes: bool, lease: Option<u64>) {
         self.give_up_locks().await;
-        self.commit_all(until).await;
-        let writes = self.writes();
-        if !self.forget_bytes(until).await && self.writes() > writes {
-            // More dirty pages may remain. They must not reach the file unchecked.
-            self.core.master.interrupt(&self.session());
-        }
+        self.commit_all().await;
+        self.forget_bytes(|| {
+            let session = self.session();
+            if self.state.lock().pages.note_stuck() {
+                tracing::warn!(inode = %self.inode, "the kernel does not release a page; the leases will lapse");
+                // Dirty pages then need no buffer space, and do not reach the file unchecked.
+                self.core.master.interrupt(&session);
+            }
+            // The page then waits for the next round, which repeats the invalidation.
+            session.ended.is_cancelled() || self.state.lock().is_collected
+        })
+        .await;
         // The kernel writes back dirty mapped pages before invalidating them.
-        self.commit_all(until).await;
+        self.commit_all().await;
         self.end_recall(changes, lease);
+    }
+
+    /// Whether a recall's invalidation makes no progress. The session must then stop renewing.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.state.lock().pages.is_stuck()
     }
 
     fn end_recall(&self, changes: bool, lease: Option<u64>) {
@@ -61,27 +74,29 @@ impl File {
         self.progress.notify_waiters();
     }
 
-    /// Commits all writes for as long as there is progress, at most until `until`.
-    pub(crate) async fn commit_all(self: &Arc<Self>, until: Instant) {
-        let mut left = self.unsent();
-        while left > 0 {
-            // Errors are recorded on the file.
-            let is_starved = self.core.blocks.is_starved();
-            let wait = if is_starved {
-                STARVED_WAIT
-            } else {
-                COMMIT_WAIT
-            };
-            let soon = until.min(Instant::now() + wait);
-            tokio::select! {
-                biased;
-                () = self.core.master.backlog.until(|_| self.is_late(&self.state.lock())) => return,
-                flushed = timeout_at(soon, self.flush()) => if flushed.is_ok() { return },
+    /// Commits all writes for as long as there is progress.
+    pub(crate) async fn commit_all(self: &Arc<Self>) {
+        if !self.is_unsent() {
+            return;
+        }
+        let flushed = async {
+            // Other errors are recorded on the file.
+            while let Err(Error::TimedOut { .. }) = self.flush().await {
+                sleep(RETRY_INTERVAL).await;
             }
-            let before = std::mem::replace(&mut left, self.unsent());
-            if left == before || Instant::now() >= until {
+        };
+        let limit = || match self.core.blocks.is_starved() {
+            true => STARVED_WAIT,
+            false => COMMIT_WAIT,
+        };
+        tokio::select! {
+            biased;
+            () = self.core.master.backlog.until(|_| self.is_late(&self.state.lock())) => {}
+            () = flushed => {}
+            () = Progress::until_stalled(&self.core, || self.unsent(), limit) => {
+                let left = self.unsent();
                 self.core.master.interrupt(&self.session());
-                return tracing::warn!(
+                tracing::warn!(
                     inode = %self.inode,
                     "{left} bytes could not be flushed; other mounts read stale data until they are"
                 );
@@ -92,43 +107,55 @@ impl File {
     /// Has the kernel write back and drop the file's pages. Returns false if some may remain.
     pub(crate) async fn recall_pages(&self) -> bool {
         self.begin_recall(true);
-        let is_complete = self
-            .forget_bytes(Instant::now() + self.session().timing.commit())
-            .await;
+        let is_complete = self.forget_bytes(|| true).await;
+        if !is_complete {
+            tracing::warn!(inode = %self.inode, "the kernel does not release a page; reads may be stale");
+        }
         self.end_recall(false, None);
         is_complete
     }
 
-    async fn forget_bytes(&self, until: Instant) -> bool {
+    /// Returns whether the invalidation is complete. Polls `gives_up` while it makes no progress.
+    async fn forget_bytes(&self, gives_up: impl Fn() -> bool) -> bool {
         if !self.state.lock().pages.is_invalidating() {
             return true;
         }
+        self.await_reads().await;
         self.core.cache_holder.settle(self.inode).await;
         self.state.lock().pages.part_waiting();
-        let (mut since, mut writes) = (Instant::now(), self.writes());
         loop {
-            let Some(range) = self.state.lock().pages.next_range() else {
+            let Some(range) = self.state.lock().pages.next_range(self.core.now()) else {
                 return true;
             };
-            // Wake the waiting reads that hold pages in this range.
-            self.progress.notify_waiters();
-            while !self.core.cache_holder.forget_bytes(self.inode, range).await {
-                if self.state.lock().pages.skip_waiting() {
+            let (since, mut progress) = (Instant::now(), Progress::new(&self.core, self.writes()));
+            let mut blocked = self.core.cache_holder.forget_pages(self.inode, range);
+            while let Some(by_read) = blocked.next().await {
+                if self.state.lock().pages.skip_reads(self.core.now())
+                    || !by_read && self.state.lock().pages.skip_waiting()
+                {
                     break;
                 }
-                if std::mem::replace(&mut writes, self.writes()) < writes && Instant::now() < until
-                {
-                    // The kernel is still writing pages back.
-                    since = Instant::now();
-                }
-                if since.elapsed() > INVALIDATE_WAIT * 2 {
-                    tracing::warn!(inode = %self.inode, "invalidating {range:?} timed out; reads may be stale");
-                    return false;
-                }
-                if since.elapsed() > INVALIDATE_WAIT {
+                if since.elapsed() > YIELD_WAIT {
                     self.state.lock().pages.answer_all();
                     self.progress.notify_waiters();
                 }
+                if progress.stalled_for(self.writes()) > COMMIT_WAIT && gives_up() {
+                    return false;
+                }
+            }
+        }
+    }
+
+    /// Gives the reads in flight their time to complete. Slower ones start again after the recall.
+    async fn await_reads(&self) {
+        let reads = Vec::from_iter(self.state.lock().pages.reads());
+        for read @ (_, until) in reads {
+            let left = until.saturating_sub(self.core.now());
+            let has_ended = |file: &File| file.state.lock().pages.reads().all(|one| one != read);
+            if !left.is_zero() {
+                let _ = self
+                    .wait_until(has_ended, Instant::now() + left, "a read")
+                    .await;
             }
         }
     }

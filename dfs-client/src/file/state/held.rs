@@ -1,4 +1,4 @@
-//! Computes which page the kernel may hold locked for a pending write. Pure.
+//! Computes which pages the kernel may hold locked for a pending write or read. Pure.
 
 use dfs_proto::extent::FileRange;
 
@@ -30,6 +30,17 @@ impl Write {
 /// overwritten and unlocked after the copy; a request ends at its first partial page.
 pub(super) fn held_by(write: FileRange) -> FileRange {
     last_page(write, page_bytes())
+}
+
+/// Returns the whole pages that a read of `range` fills.
+pub(super) fn filled_by(range: FileRange) -> FileRange {
+    match range.is_empty() {
+        true => range,
+        false => FileRange {
+            start: range.start / page_bytes() * page_bytes(),
+            end: held_by(range).end,
+        },
+    }
 }
 
 fn last_page(write: FileRange, page_bytes: u64) -> FileRange {

@@ -1,16 +1,17 @@
 //! Tracks the page-cache ranges to invalidate for a recall, while reads of the file continue. Pure.
 //!
-//! The kernel invalidates a range only when no read or write holds its pages. A read of such a
-//! range therefore cannot wait for the invalidation. It gets the old data, and its range is
-//! invalidated again. All other reads wait. Every range after the first is small and quick, so the
-//! process ends under any read load.
+//! The kernel invalidates a range only when no read or write holds its pages. A quick read of such a
+//! range gets the old data, and its range is invalidated again. The pages of any other read are locked
+//! and empty, so the invalidation passes around them. That read starts again after the recall.
 
 use super::held::held_by;
 use dfs_proto::extent::FileRange;
 
-/// Splits `range` around the page that `write` may hold. That page is invalidated last.
-fn cut(range: FileRange, write: FileRange) -> Vec<FileRange> {
-    let held = held_by(write);
+/// The most reads whose ranges are invalidated again, so that the invalidation follows no reader.
+const REPEATS_MAX: usize = 32;
+
+/// Splits `range` around `held`, which is invalidated last.
+fn cut(range: FileRange, held: FileRange) -> Vec<FileRange> {
     let before = FileRange {
         start: range.start,
         end: range.end.min(held.start),
@@ -32,8 +33,11 @@ pub(super) struct Invalidation {
     /// The cached file state was leased when the recall arrived. State fetched since then may miss
     /// an earlier change.
     pub(super) was_leased: bool,
-    /// Invalidation is stalled for an unknown reason, so no read waits.
-    yields: bool,
+    repeats: usize,
+    /// The current range is blocked for an unknown reason, so no read waits.
+    pub(super) yields: bool,
+    /// That has lasted so long that the session must not delay other ones any further.
+    pub(super) is_stuck: bool,
 }
 
 impl Invalidation {
@@ -47,33 +51,63 @@ impl Invalidation {
             now: None,
             next: vec![all],
             was_leased,
+            repeats: 0,
             yields: false,
+            is_stuck: false,
         }
     }
 
-    /// Returns the next range to invalidate, if any.
-    pub(super) fn next(&mut self) -> Option<FileRange> {
-        self.now = self.next.pop();
-        self.now
+    /// Returns the next range to invalidate, if any. Omits the pages that are `empty`.
+    pub(super) fn next(&mut self, empty: &[FileRange]) -> Option<FileRange> {
+        (self.now, self.yields, self.is_stuck) = (None, false, false);
+        loop {
+            let range = self.next.pop()?;
+            let Some(empty) = empty.iter().find(|one| !one.overlap(range).is_empty()) else {
+                self.now = Some(range);
+                return self.now;
+            };
+            self.next.extend(cut(range, *empty).into_iter().skip(1));
+        }
     }
 
-    /// Whether a read of `range` may proceed with the old data. If so, queues the range for another
-    /// invalidation.
-    pub(super) fn admit(&mut self, range: FileRange) -> bool {
-        let meets = |one: &FileRange| !one.overlap(range).is_empty();
+    /// Queues the current range again if it overlaps one of these; returns whether it does.
+    pub(super) fn repeat_around(&mut self, empty: &[FileRange]) -> bool {
+        let meets = |now: &mut FileRange| empty.iter().any(|one| !one.overlap(*now).is_empty());
+        let now = self.now.take_if(meets);
+        self.next.extend(now);
+        now.is_some()
+    }
+
+    fn is_queued(&self, range: FileRange) -> bool {
+        range.is_empty() || self.next.iter().any(|one| one.overlap(range) == range)
+    }
+
+    /// Whether a read of `range` may return the old data.
+    pub(super) fn may_admit(&self, range: FileRange) -> bool {
         let mut all = self.now.iter().chain(&self.next);
-        let at_once = self.yields || range.is_empty() || all.any(meets);
-        let covers = |one: &FileRange| one.overlap(range) == range;
-        if at_once && !self.next.iter().any(covers) {
+        let blocks = all.any(|one| !one.overlap(range).is_empty());
+        self.yields || self.is_queued(range) || blocks && self.repeats < REPEATS_MAX
+    }
+
+    /// Like [`Invalidation::may_admit`], and queues an admitted range for another invalidation.
+    pub(super) fn admit(&mut self, range: FileRange) -> bool {
+        let is_admitted = self.may_admit(range);
+        if is_admitted && !self.is_queued(range) {
             self.next.push(range);
+            self.repeats += 1;
         }
-        at_once
+        is_admitted
+    }
+
+    /// Queues the current range again, whose invalidation was cancelled.
+    pub(super) fn resume(&mut self) {
+        self.next.extend(self.now.take());
     }
 
     /// Isolates the page that a pending write may hold, to invalidate it separately. A held page
     /// has no readable data.
     pub(super) fn part(&mut self, write: FileRange) {
-        let parts = |range: FileRange| cut(range, write).into_iter();
+        let parts = |range: FileRange| cut(range, held_by(write)).into_iter();
         self.next = self.next.drain(..).flat_map(parts).collect();
     }
 
@@ -91,14 +125,9 @@ impl Invalidation {
         }
         self.now = None;
         if !alone {
-            self.next.extend(cut(now, write));
+            self.next.extend(cut(now, held));
         }
         true
-    }
-
-    /// Admits all reads, because the invalidation takes too long.
-    pub(super) fn yield_to_all(&mut self) {
-        self.yields = true;
     }
 }
 
@@ -114,36 +143,36 @@ mod tests {
     fn a_read_during_invalidation_proceeds_and_is_invalidated_again() {
         let mut invalidation = Invalidation::everything(true);
         assert!(invalidation.admit(range(0, 10)), "not begun yet");
-        assert_eq!(invalidation.next(), Some(range(0, u64::MAX)));
+        assert_eq!(invalidation.next(&[]), Some(range(0, u64::MAX)));
         assert!(invalidation.admit(range(0, 4096)));
         assert!(invalidation.admit(range(0, 4096)), "once is enough");
         assert!(invalidation.admit(range(8192, 12_288)));
-        assert_eq!(invalidation.next(), Some(range(8192, 12_288)));
+        assert_eq!(invalidation.next(&[]), Some(range(8192, 12_288)));
         assert!(!invalidation.admit(range(4096, 8192)), "it waits");
         assert!(invalidation.admit(range(0, 10)), "queued");
-        assert_eq!(invalidation.next(), Some(range(0, 4096)));
+        assert_eq!(invalidation.next(&[]), Some(range(0, 4096)));
         assert!(
             !invalidation.admit(range(8192, 8193)),
             "already invalidated"
         );
-        assert_eq!(invalidation.next(), None);
+        assert_eq!(invalidation.next(&[]), None);
         assert!(!invalidation.admit(range(0, 4096)));
     }
 
     #[test]
     fn invalidation_skips_the_page_held_by_a_pending_write() {
         let mut invalidation = Invalidation::everything(true);
-        invalidation.next();
+        invalidation.next(&[]);
         let write = range(5000, 5010);
         assert!(invalidation.skip(write, false), "the rest is not held");
-        assert_eq!(invalidation.next(), Some(range(8192, u64::MAX)));
-        assert_eq!(invalidation.next(), Some(range(0, 4096)));
+        assert_eq!(invalidation.next(&[]), Some(range(8192, u64::MAX)));
+        assert_eq!(invalidation.next(&[]), Some(range(0, 4096)));
         assert!(!invalidation.skip(write, true), "outside the write's page");
         assert!(invalidation.skip(range(0, 10), true));
-        assert_eq!(invalidation.next(), Some(range(4096, 8192)));
+        assert_eq!(invalidation.next(&[]), Some(range(4096, 8192)));
         assert!(!invalidation.skip(write, false), "held by another request");
         assert!(invalidation.skip(write, true));
-        assert_eq!(invalidation.next(), None);
+        assert_eq!(invalidation.next(&[]), None);
     }
 
     #[test]
@@ -151,7 +180,7 @@ mod tests {
         let mut invalidation = Invalidation::everything(true);
         invalidation.part(range(5000, 5010));
         invalidation.part(range(5000, 5010));
-        let parts: Vec<_> = std::iter::from_fn(|| invalidation.next()).collect();
+        let parts: Vec<_> = std::iter::from_fn(|| invalidation.next(&[])).collect();
         let wanted = [range(8192, u64::MAX), range(0, 4096), range(4096, 8192)];
         assert_eq!(parts, wanted);
     }
@@ -159,11 +188,32 @@ mod tests {
     #[test]
     fn a_stalled_invalidation_admits_all_reads() {
         let mut invalidation = Invalidation::everything(true);
-        invalidation.next();
-        invalidation.next();
+        invalidation.next(&[]);
+        invalidation.next(&[]);
         assert!(!invalidation.admit(range(7, 8)));
-        invalidation.yield_to_all();
+        invalidation.yields = true;
         assert!(invalidation.admit(range(7, 8)));
-        assert_eq!(invalidation.next(), Some(range(7, 8)));
+        assert_eq!(invalidation.next(&[]), Some(range(7, 8)));
+        assert!(!invalidation.admit(range(9, 10)), "the stall is over");
+    }
+
+    #[test]
+    fn invalidation_passes_around_slow_reads() {
+        let mut invalidation = Invalidation::everything(true);
+        let slow = [range(0, 4096), range(8192, 12_288)];
+        assert_eq!(invalidation.next(&slow[..1]), Some(range(4096, u64::MAX)));
+        assert!(!invalidation.repeat_around(&slow[..1]));
+        assert!(invalidation.repeat_around(&slow));
+        let parts: Vec<_> = std::iter::from_fn(|| invalidation.next(&slow)).collect();
+        assert_eq!(parts, [range(12_288, u64::MAX), range(4096, 8192)]);
+        assert!(!invalidation.admit(slow[1]), "it starts again");
+    }
+
+    #[test]
+    fn invalidation_does_not_follow_a_reader() {
+        let mut invalidation = Invalidation::everything(true);
+        invalidation.next(&[]);
+        let admitted = (0..1000).filter(|at| invalidation.admit(range(*at, at + 1)));
+        assert_eq!(admitted.count(), REPEATS_MAX);
     }
 }

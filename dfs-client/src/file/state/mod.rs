@@ -20,4 +20,3 @@ pub(super) use committed::Committed;
 pub(super) use content::Content;
 pub(crate) use file::File;
 pub(super) use file::State;
-pub(super) use pages::Admission;

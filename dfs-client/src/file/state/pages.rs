@@ -1,18 +1,19 @@
 //! Tracks the kernel's page cache of a file: reads, pending writes and invalidation. Pure.
 
-use super::{held::Write, invalidation::Invalidation};
+use super::{
+    held::{Write, filled_by},
+    invalidation::Invalidation,
+};
 use dfs_proto::extent::FileRange;
 use std::time::Duration;
 
-/// The step that a read must take first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Admission {
-    /// Proceed: the cached state is valid, or was when the read began.
-    Answer,
-    /// Wait for the invalidation to finish.
-    Wait,
-    /// Refresh from the master.
-    Ask,
+/// A read in flight, whose pages the kernel holds locked and empty.
+#[derive(Debug)]
+struct Read {
+    number: u64,
+    pages: FileRange,
+    /// A recall waits for the read until this time, and then passes around its pages.
+    awaited: Duration,
 }
 
 /// The kernel's use of a file's pages.
@@ -21,7 +22,8 @@ pub(crate) struct KernelPages {
     read_at: Option<Duration>,
     /// Writes that are not yet acknowledged.
     waiting: Vec<Write>,
-    /// The total number of writes registered in `waiting`.
+    reads: Vec<Read>,
+    /// The total number of requests registered in `waiting` and `reads`.
     waited: u64,
     /// The ranges that the kernel must invalidate before the content may change.
     invalidation: Option<Invalidation>,
@@ -37,6 +39,39 @@ impl KernelPages {
     pub(crate) fn note_read(&mut self, range: FileRange, now: Duration) {
         self.read_at = Some(now);
         self.waiting.iter_mut().for_each(|one| one.note_read(range));
+        // An earlier read of these pages was interrupted, and no longer holds them.
+        self.reads.retain(|one| one.pages.overlap(range).is_empty());
+    }
+
+    /// Registers a read in flight and returns its number.
+    pub(crate) fn begin_read(&mut self, range: FileRange) -> u64 {
+        self.waited += 1;
+        self.reads.push(Read {
+            number: self.waited,
+            pages: filled_by(range),
+            awaited: Duration::ZERO,
+        });
+        self.waited
+    }
+
+    /// Makes recalls wait for read `number` until this time.
+    pub(crate) fn await_read(&mut self, number: u64, until: Duration) {
+        let read = self.reads.iter_mut().find(|one| one.number == number);
+        read.into_iter().for_each(|read| read.awaited = until);
+    }
+
+    pub(crate) fn end_read(&mut self, number: u64) {
+        self.reads.retain(|read| read.number != number);
+    }
+
+    /// The reads in flight, each with the time until which a recall waits for it.
+    pub(crate) fn reads(&self) -> impl Iterator<Item = (u64, Duration)> {
+        self.reads.iter().map(|read| (read.number, read.awaited))
+    }
+
+    fn slow_reads(&self, now: Duration) -> Vec<FileRange> {
+        let slow = self.reads.iter().filter(|read| read.awaited <= now);
+        slow.map(|read| read.pages).collect()
     }
 
     /// Registers a pending write and returns its number.
@@ -70,21 +105,28 @@ impl KernelPages {
     }
 
     /// Returns the next range to invalidate, if any.
-    pub(crate) fn next_range(&mut self) -> Option<FileRange> {
-        self.invalidation.as_mut()?.next()
+    pub(crate) fn next_range(&mut self, now: Duration) -> Option<FileRange> {
+        let slow = self.slow_reads(now);
+        self.invalidation.as_mut()?.next(&slow)
     }
 
-    /// Decides on a read during an invalidation; returns `None` at other times.
-    pub(crate) fn admit(&mut self, range: FileRange, will_cache: bool) -> Option<Admission> {
-        let invalidation = self.invalidation.as_mut()?;
-        // Leased state is valid until the recall is acknowledged. Only reads that will be cached
-        // may have to wait.
-        let admitted = !will_cache || invalidation.admit(range);
-        Some(match (admitted, invalidation.was_leased) {
-            (true, true) => Admission::Answer,
-            (true, false) => Admission::Ask,
-            (false, _) => Admission::Wait,
-        })
+    /// During an invalidation, whether the cached state is valid until the acknowledgement.
+    pub(crate) fn was_leased(&self) -> Option<bool> {
+        self.invalidation.as_ref().map(|all| all.was_leased)
+    }
+
+    /// Whether a read may fill the pages of `range` now.
+    pub(crate) fn may_admit(&self, range: FileRange) -> bool {
+        self.invalidation
+            .as_ref()
+            .is_none_or(|all| all.may_admit(range))
+    }
+
+    /// Whether a read that began after so many `recalls` may fill the pages of `range` with its data.
+    /// During an invalidation, they are then invalidated again.
+    pub(crate) fn admit(&mut self, range: FileRange, recalls: u64) -> bool {
+        let invalidation = self.invalidation.as_mut();
+        self.recalls == recalls && invalidation.is_none_or(|all| all.admit(range))
     }
 
     /// Records a fetch of new content. No lease covers content fetched during an invalidation.
@@ -96,8 +138,16 @@ impl KernelPages {
 
     /// Isolates the pages that pending writes may hold.
     pub(crate) fn part_waiting(&mut self) {
+        self.invalidation.iter_mut().for_each(Invalidation::resume);
         let part = |all: &mut Invalidation| self.waiting.iter().for_each(|w| all.part(w.range));
         self.invalidation.iter_mut().for_each(part);
+    }
+
+    /// Works around slow reads that may be stalling the invalidation; returns whether that helps.
+    pub(crate) fn skip_reads(&mut self, now: Duration) -> bool {
+        let slow = self.slow_reads(now);
+        let invalidation = self.invalidation.as_mut();
+        invalidation.is_some_and(|all| all.repeat_around(&slow))
     }
 
     /// Works around a pending write that may be stalling the invalidation; returns whether that
@@ -111,16 +161,25 @@ impl KernelPages {
     /// Admits all reads, because the invalidation takes too long.
     pub(crate) fn answer_all(&mut self) {
         if let Some(invalidation) = &mut self.invalidation {
-            invalidation.yield_to_all();
+            invalidation.yields = true;
         }
     }
 
-    pub(crate) fn end_recall(&mut self) {
-        self.recalls += 1;
-        self.invalidation = None;
+    /// Records that the invalidation makes no progress. Returns whether that is news.
+    pub(crate) fn note_stuck(&mut self) -> bool {
+        let invalidation = self.invalidation.as_mut();
+        invalidation.is_some_and(|all| !std::mem::replace(&mut all.is_stuck, true))
     }
 
-    /// Returns the number of completed recalls.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.invalidation.as_ref().is_some_and(|all| all.is_stuck)
+    }
+
+    pub(crate) fn end_recall(&mut self) {
+        self.recalls += u64::from(self.invalidation.take().is_some());
+    }
+
+    /// Returns the number of completed invalidations.
     pub(crate) fn recalls(&self) -> u64 {
         self.recalls
     }

@@ -5,9 +5,11 @@
 mod acquire;
 mod behind;
 mod cluster;
+mod commands;
 mod faults;
 mod late;
 mod locks;
+mod recalls;
 mod removers;
 mod sessions;
 mod sharing;

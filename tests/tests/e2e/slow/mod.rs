@@ -7,5 +7,6 @@ mod distance;
 mod loans;
 mod network;
 mod reads;
+mod recalls;
 mod root;
 mod writes;

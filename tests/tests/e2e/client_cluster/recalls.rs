@@ -1,0 +1,167 @@
+//! Tests that no timeout passes for the answer to a recall or a drain.
+
+use super::{
+    behind::{deferred, mkdir, warm},
+    bytes, create, open, read,
+    tapped::Tapped,
+    write,
+};
+use dfs_client::{CacheHolder, Dfs, OpenFile, Settings};
+use dfs_proto::{
+    error::FsError,
+    extent::FileRange,
+    id::InodeId,
+    name::Name,
+    service::{AdminClient, MasterRequest, MinionRequest},
+    session::Recall,
+    timing::Timing,
+};
+use dfs_tests::wait::soon;
+use futures::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+use tokio::time::{Instant, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A kernel that takes a second to write back each dirty page, and may have a page locked.
+#[derive(Debug, Default)]
+struct Kernel {
+    dirty: Mutex<Vec<(Arc<OpenFile>, u64)>>,
+    is_locked: AtomicBool,
+}
+
+impl CacheHolder for Kernel {
+    fn forget(&self, _: Vec<Recall>, _: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
+        async {}.boxed()
+    }
+
+    fn settle(&self, _: InodeId) -> BoxFuture<'static, ()> {
+        async {}.boxed()
+    }
+
+    fn forget_bytes(&self, _: InodeId, _: FileRange) -> BoxFuture<'static, bool> {
+        let page = self.dirty.lock().pop();
+        let is_blocked = page.is_some() || self.is_locked.load(SeqCst);
+        async move {
+            if is_blocked {
+                pass(SECOND).await;
+            }
+            if let Some((file, at)) = page {
+                file.write_back(at, &[1; 4096], false).await.unwrap();
+            }
+            !is_blocked
+        }
+        .boxed()
+    }
+
+    fn forget_all(&self, _: Vec<InodeId>, _: Vec<(InodeId, Vec<Name>)>) -> BoxFuture<'static, ()> {
+        async {}.boxed()
+    }
+
+    fn forget_attributes(&self, _: InodeId) {}
+
+    fn forget_content(&self, _: InodeId) {}
+
+    fn begins_anew(&self, _: InodeId) {}
+
+    fn forget_name(&self, _: InodeId, _: &Name) {}
+}
+
+async fn pass(time: Duration) {
+    let _ = timeout(time, std::future::pending::<()>()).await;
+}
+
+async fn connect(cluster: &Tapped, operation_timeout: Duration) -> (Dfs, Arc<Kernel>) {
+    let settings = Settings {
+        operation_timeout,
+        ..cluster.settings()
+    };
+    let kernel = Arc::new(Kernel::default());
+    let dfs = Dfs::connect_for(settings, cluster.cluster.clock.clone(), kernel.clone());
+    (dfs.await.unwrap(), kernel)
+}
+
+#[tokio::test]
+async fn a_recall_whose_page_stays_locked_ends_only_with_the_lease() {
+    let cluster = Tapped::simulated().await;
+    let (ours, kernel) = connect(&cluster, 60 * SECOND).await;
+    let (theirs, file) = (cluster.client().await, create(&ours, "file").await);
+    let other = open(&theirs, file.inode()).await;
+    kernel.is_locked.store(true, SeqCst);
+    let began = Instant::now();
+    write(&other, 0, b"new").await;
+    let waited = began.elapsed();
+    assert!(
+        waited > 10 * SECOND + Timing::DEFAULT.lease / 2,
+        "{waited:?}"
+    );
+    kernel.is_locked.store(false, SeqCst);
+    other.fsync().await.unwrap();
+    pass(Timing::DEFAULT.lease).await;
+    assert_eq!(read(&file, 0, 10).await, b"new");
+}
+
+#[tokio::test]
+async fn a_writer_that_makes_progress_is_neither_cut_short_nor_fenced() {
+    let cluster = Tapped::simulated().await;
+    let (ours, kernel) = connect(&cluster, 60 * SECOND).await;
+    let (theirs, _) = connect(&cluster, 600 * SECOND).await;
+    let file = create(&ours, "file").await;
+    let other = open(&theirs, file.inode()).await;
+    let (pages, sessions) = (80, cluster.cluster.sessions().await);
+    assert!(pages * SECOND > Timing::DEFAULT.recall_awaited());
+    let len = pages * 4096;
+    write(&file, 0, &vec![0; len as usize]).await;
+    let dirty = (0..pages).map(|page| (file.clone(), u64::from(page) * 4096));
+    kernel.dirty.lock().extend(dirty);
+    write(&other, 0, &[1]).await;
+    assert!(read(&other, 0, len).await == vec![1; len as usize]);
+    assert_eq!(cluster.cluster.sessions().await, sessions);
+}
+
+#[tokio::test]
+async fn the_operation_timeout_does_not_end_the_flush_of_a_recall() {
+    let cluster = Tapped::simulated().await;
+    let (ours, _) = connect(&cluster, SECOND).await;
+    let (theirs, file) = (cluster.client().await, create(&ours, "file").await);
+    let other = open(&theirs, file.inode()).await;
+    let until = Instant::now() + 2 * SECOND;
+    for minion in &cluster.minions {
+        minion.on_request(move |request| {
+            !matches!(request, MinionRequest::Append { .. }) || Instant::now() > until
+        });
+    }
+    let data = bytes(1, 100_000);
+    write(&file, 0, &data).await;
+    assert!(read(&other, 0, 100_000).await == data);
+}
+
+#[tokio::test]
+async fn a_snapshot_and_a_path_fail_while_a_live_session_cannot_send_its_changes() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.writer().await;
+    let top = warm(&dfs, "top").await;
+    let is_batch = |request: &MasterRequest| matches!(request, MasterRequest::Batch { .. });
+    cluster.master.on_request(move |request| !is_batch(request));
+    deferred(mkdir(&dfs, top, "deferred"));
+    let admin: AdminClient = cluster.cluster.call().await;
+    let (taken, found, root) = tokio::join!(
+        admin.take_snapshot(soon()),
+        admin.find(soon(), "/top/deferred".into()),
+        admin.find(soon(), "/".into()),
+    );
+    for refused in [taken.unwrap(), found.unwrap().map(drop)] {
+        assert!(
+            matches!(refused, Err(FsError::Unavailable(_))),
+            "{refused:?}"
+        );
+    }
+    root.unwrap().unwrap();
+}
