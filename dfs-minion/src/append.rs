@@ -31,8 +31,8 @@ const APPEND_BYTES_MAX: usize = 8 << 20;
 /// Larger appends would compete for its outbound bandwidth.
 const SPREAD_BYTES_MAX: usize = 64 << 10;
 
-/// How long an append waits for its predecessor. Covers a large append's trip down the chain after
-/// a small one has overtaken it.
+/// The shortest wait of an append for its predecessor. Covers a large append's trip down the chain
+/// after a small one has overtaken it. A longer timeout extends the wait.
 const PREDECESSOR_WAIT: Duration = Duration::from_secs(2);
 
 /// Upper limit on the timeout that an append requests.
@@ -115,7 +115,9 @@ impl Appender {
         deadline: Instant,
     ) -> Result<(Arc<Block>, Pending), BlockError> {
         let (mut pieces, mut bytes) = (&append.pieces[..], append.bytes.0.clone());
-        let patience = deadline.min(Instant::now() + PREDECESSOR_WAIT);
+        let now = Instant::now();
+        let wait = PREDECESSOR_WAIT.max(deadline.duration_since(now) * 3 / 4);
+        let patience = deadline.min(now + wait);
         loop {
             let (id, session) = (append.block, append.session);
             let (block, accepted) = self

@@ -1,4 +1,4 @@
-//! Converts between a call's timeout and the deadline in its tarpc context.
+//! The two ends of a call: the deadline in its tarpc context, and silence.
 
 #![expect(
     clippy::disallowed_methods,
@@ -10,6 +10,28 @@ use std::{
     time::{Duration, Instant},
 };
 use tarpc::context::Context;
+
+/// The checks for progress within one limit of silence.
+const CHECKS: u32 = 8;
+
+/// Awaits `work`, unless `progress` stays the same for `limit`. This counts checks instead of time, so
+/// that a pause of the caller's own process is no silence.
+pub async fn unless_silent<T>(
+    limit: Duration,
+    mut progress: impl FnMut() -> u64,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let mut work = std::pin::pin!(work);
+    let (mut seen, mut silent) = (progress(), 0);
+    while silent < CHECKS {
+        if let Ok(done) = tokio::time::timeout(limit / CHECKS, &mut work).await {
+            return Some(done);
+        }
+        let before = std::mem::replace(&mut seen, progress());
+        silent = if seen == before { silent + 1 } else { 0 };
+    }
+    None
+}
 
 /// The context of a call that must be answered within `timeout`.
 pub fn within(timeout: Duration) -> Context {

@@ -14,9 +14,13 @@ use super::{
 };
 use crate::log::SignedMark;
 use dfs_trust::{Expected, Principal, Token};
-use futures::future::BoxFuture;
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
+
+/// The interval at which a pending connection gets a rival. TCP's own retries grow too far apart to
+/// notice a repaired network.
+const RECONNECT_EVERY: Duration = Duration::from_secs(2);
 
 /// A link whose handshake is done.
 #[derive(Debug)]
@@ -142,6 +146,17 @@ impl Dialed {
             }
         }
         self
+    }
+}
+
+/// Returns the first outcome of `connect`, which is repeated while all earlier calls are pending.
+async fn first_of<F: Future>(connect: impl Fn() -> F) -> F::Output {
+    let mut pending = FuturesUnordered::new();
+    loop {
+        pending.push(connect());
+        if let Ok(Some(outcome)) = tokio::time::timeout(RECONNECT_EVERY, pending.next()).await {
+            return outcome;
+        }
     }
 }
 
@@ -286,9 +301,9 @@ impl Attempt<'_> {
 
     async fn connect(&self) -> Result<Link, DialError> {
         let connected = match self.address {
-            Address::Tcp(at) => connect_tcp(at).await,
+            Address::Tcp(at) => first_of(|| connect_tcp(at)).await,
             Address::Unix(path) => connect_unix(path).await,
-            Address::Memory(name) => connect_memory(name).await,
+            Address::Memory(name) => first_of(|| connect_memory(name)).await,
             Address::Relayed(address) => {
                 let greeting = &Greeting {
                     service: ServiceKind::Relay,

@@ -180,6 +180,25 @@ async fn a_silent_peer_times_out_even_after_a_caller_cancels() {
 }
 
 #[tokio::test]
+async fn a_dial_continues_after_its_caller_has_stopped_waiting() {
+    let minion = run(&tcp(), 4).await;
+    let relay = tokio::net::TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("listens");
+    let peer = [Address::Tcp(relay.local_addr().expect("bound").to_string())];
+    let pool = pool(PoolSettings::default());
+    let error = pool.control(&peer).await.expect_err("no welcome yet");
+    assert!(matches!(error, DialError::TimedOut { .. }), "{error}");
+    // Only the first connection is ever served.
+    let (mut near, _) = relay.accept().await.expect("was dialed");
+    let far = tokio::net::TcpStream::connect(minion.address.to_string()).await;
+    let mut far = far.expect("listens");
+    tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+    let client = pool.control(&peer).await.expect("the same dial");
+    assert_eq!(id_of(&client).await, MinionId(4));
+}
+
+#[tokio::test]
 async fn a_minion_with_an_unexpected_id_is_rejected() {
     let folder = tempfile::tempdir().expect("a folder");
     let other = run(&Address::Unix(folder.path().join("socket")), 9).await;

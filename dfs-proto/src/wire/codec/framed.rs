@@ -99,8 +99,15 @@ impl<Item, SinkItem: Outgoing> Framed<Item, SinkItem> {
                 .poll_missing(received, cx)
                 .map(|()| WireError::Silent);
         }
+        let mut count = 0;
         while heartbeat.poll_due(cx).is_ready() {
-            self.writer.put_heartbeat();
+            count = 1;
+        }
+        if self.reader.is_amid_frame() && heartbeat.take_receipt(received) {
+            count = 2;
+        }
+        if count > 0 {
+            self.writer.put_heartbeats(count);
             // The channel's next flush sends any bytes that the link does not take now.
             if let Poll::Ready(Err(error)) = self.writer.poll_write(&mut self.link, cx) {
                 return Poll::Ready(error);
@@ -125,7 +132,9 @@ impl<Item: Incoming, SinkItem: Outgoing> Stream for Framed<Item, SinkItem> {
             this.writer.wake_when_not_full(cx.waker());
             return Poll::Pending;
         }
-        let message = match this.reader.poll_message(&mut this.link, cx) {
+        let message = this.reader.poll_message(&mut this.link, cx);
+        this.link.set_progress(this.reader.progress());
+        let message = match message {
             Poll::Ready(message) => message,
             Poll::Pending => Err(ready!(this.poll_idle(cx))),
         };
@@ -258,6 +267,23 @@ mod tests {
         };
         let (_, message) = tokio::join!(sent, received);
         assert_eq!(message.expect("whole"), answer(1000));
+    }
+
+    #[tokio::test]
+    async fn a_request_that_arrives_is_progress_and_a_heartbeat_is_not() {
+        let (here, there) = duplex(1000);
+        let mut dialer = transport::<Response<Bytes>, ClientMessage<()>>(Link::other(here, "test"));
+        let mut listener: Codec = transport(Link::other(there, "test"));
+        let watch = dialer.link.watch();
+        listener.writer.put_heartbeats(1);
+        listener.flush().await.expect("sent");
+        assert!(futures::poll!(dialer.next()).is_pending());
+        assert_eq!((dialer.reader.received() > 0, watch.progress()), (true, 0));
+        let begun = dialer.link.write_all(&[0xd5, b'F', 1]).await;
+        begun.expect("takes it");
+        assert!(futures::poll!(listener.next()).is_pending());
+        assert!(futures::poll!(dialer.next()).is_pending());
+        assert!(watch.progress() > 0);
     }
 
     #[tokio::test]

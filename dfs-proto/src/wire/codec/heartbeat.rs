@@ -2,6 +2,9 @@
 //!
 //! TCP keepalive tests only the path to the nearest relay (`ssh -L`, a load balancer). A relay that
 //! has lost its far side still acknowledges bytes, so only an end-to-end signal detects the loss.
+//!
+//! A dialer cannot tell a slow upload from a lost one either. While a request arrives, the listener
+//! therefore sends *receipts*: two heartbeats at once, which every release accepts.
 
 use futures::ready;
 use std::{
@@ -13,6 +16,8 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// Interval of the listener's heartbeats.
 const SEND_EVERY: Duration = Duration::from_secs(2);
+/// The shortest interval between the listener's receipts.
+const RECEIPT_EVERY: Duration = Duration::from_millis(250);
 /// Interval of the dialer's checks.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Consecutive checks without a received byte that end a link. The dialer counts checks instead of
@@ -23,8 +28,9 @@ const SILENT_CHECKS_MAX: u32 = 6;
 pub(super) struct Heartbeat {
     period: Duration,
     timer: Option<Pin<Box<Sleep>>>,
-    /// Total bytes received at the last check.
+    /// Total bytes received at the last check or receipt.
     received: u64,
+    receipt_at: Option<Instant>,
     silent_checks: u32,
 }
 
@@ -40,6 +46,7 @@ impl Heartbeat {
             period,
             timer: None,
             received: 0,
+            receipt_at: None,
             silent_checks: 0,
         }
     }
@@ -52,6 +59,16 @@ impl Heartbeat {
         ready!(timer.as_mut().poll(cx));
         timer.as_mut().reset(Instant::now() + self.period);
         Poll::Ready(())
+    }
+
+    /// Whether a receipt is due for a link that has `received` so many bytes. If so, schedules the next.
+    pub(super) fn take_receipt(&mut self, received: u64) -> bool {
+        let now = Instant::now();
+        let is_due = received != self.received && self.receipt_at <= Some(now);
+        if is_due {
+            (self.received, self.receipt_at) = (received, Some(now + RECEIPT_EVERY));
+        }
+        is_due
     }
 
     /// Ready when the peer has been silent for too long. `received` is the link's total in bytes.

@@ -41,6 +41,8 @@ pub(super) struct Reader {
     filling: Option<(Buffer, usize)>,
     /// Total bytes received.
     received: u64,
+    /// The bytes of idle heartbeats among them.
+    idle: u64,
     /// The frames that an anonymous peer may still send; `None` for other peers.
     frames_left: Option<u8>,
 }
@@ -59,6 +61,11 @@ impl Reader {
         self.received
     }
 
+    /// Returns the bytes received of messages and receipts.
+    pub(super) fn progress(&self) -> u64 {
+        self.received - self.idle
+    }
+
     /// Whether a frame is partly received.
     pub(super) fn is_amid_frame(&self) -> bool {
         self.start != self.end || self.prefix.is_some()
@@ -70,10 +77,16 @@ impl Reader {
         link: &mut (impl AsyncRead + Unpin),
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Item>, WireError>> {
+        let mut follows_heartbeat = false;
         loop {
             match self.prefix {
                 None => match self.take_head()? {
-                    Some(Prefix::HEARTBEAT) => {}
+                    // The second heartbeat of a receipt counts as progress.
+                    Some(Prefix::HEARTBEAT) if follows_heartbeat => {}
+                    Some(Prefix::HEARTBEAT) => {
+                        self.idle += PREFIX_BYTES as u64;
+                        follows_heartbeat = true;
+                    }
                     Some(prefix) => self.prefix = Some(prefix),
                     None => match ready!(self.poll_fill(link, cx))? {
                         0 if self.start == self.end => return Poll::Ready(Ok(None)),

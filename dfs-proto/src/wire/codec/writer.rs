@@ -120,13 +120,14 @@ impl Writer {
         Ok(())
     }
 
-    /// Queues a heartbeat, unless other bytes already wait.
-    pub(super) fn put_heartbeat(&mut self) {
+    /// Queues so many heartbeats, unless other bytes already wait.
+    pub(super) fn put_heartbeats(&mut self, count: usize) {
         if self.is_empty() {
-            self.staging.extend_from_slice(&Prefix::HEARTBEAT.encode());
-            self.parts.push_back(Part::Staged(PREFIX_BYTES));
-            self.queued = PREFIX_BYTES;
-            ALL_BYTES.fetch_add(PREFIX_BYTES, Ordering::Relaxed);
+            let bytes = Prefix::HEARTBEAT.encode().repeat(count);
+            self.staging.extend_from_slice(&bytes);
+            self.parts.push_back(Part::Staged(bytes.len()));
+            self.queued = bytes.len();
+            ALL_BYTES.fetch_add(bytes.len(), Ordering::Relaxed);
         }
     }
 

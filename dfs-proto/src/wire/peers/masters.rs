@@ -216,7 +216,16 @@ async fn dial(
 async fn poll(settings: PoolSettings, address: Address, knowledge: watch::Sender<Knowledge>) {
     loop {
         let mut rekeyed = pin!(settings.keyring.changed());
-        let pause = match dial(&settings, &address).await {
+        let mut dialing = Box::pin(dial(&settings, &address));
+        let dialed = match timeout(settings.dial_wait, &mut dialing).await {
+            Ok(dialed) => dialed,
+            Err(_) => {
+                // The master may only be distant, so the dial continues beside the search for a relay.
+                knowledge.send_modify(|knowledge| knowledge.miss(&address));
+                dialing.await
+            }
+        };
+        let pause = match dialed {
             Ok(client) => {
                 tokio::select! {
                     () = listen(client, &address, &knowledge) => REDIAL,

@@ -1,7 +1,7 @@
 //! The pooled links to one peer, with their dial attempts and backoff state.
 //!
 //! Each attempt runs as its own task. It survives cancelled callers, and concurrent callers share
-//! it.
+//! it. A caller soon turns to another peer, but the attempt continues: a distant peer needs seconds.
 
 use super::expected::Expected;
 use crate::{
@@ -18,8 +18,9 @@ use crate::{
 use backon::{BackoffBuilder, ExponentialBuilder};
 use dfs_trust::Credentials;
 use futures::{
-    FutureExt,
+    FutureExt, StreamExt,
     future::{BoxFuture, Shared},
+    stream::FuturesUnordered,
 };
 use parking_lot::Mutex;
 use std::{
@@ -27,14 +28,16 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// The configuration of a pool.
 #[derive(Clone)]
 pub struct PoolSettings {
     /// Links for bulk data to each peer; at least one is opened.
     pub bulk_links: usize,
-    /// Time to open a link, handshake included, over all addresses of a peer.
+    /// Time for which a caller waits for a new link, and in which all addresses of a peer are dialed.
+    pub dial_wait: Duration,
+    /// Time to open a link to one address, handshake included.
     pub dial_timeout: Duration,
     /// The nominal wait after the first failed attempt; doubles with each further one.
     pub backoff_min: Duration,
@@ -56,7 +59,8 @@ impl Default for PoolSettings {
     fn default() -> PoolSettings {
         PoolSettings {
             bulk_links: 2,
-            dial_timeout: Duration::from_secs(1),
+            dial_wait: Duration::from_secs(1),
+            dial_timeout: Duration::from_secs(10),
             // Reconnects to a restarted daemon within a second.
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_secs(1),
@@ -159,7 +163,24 @@ impl<C: Client> Peer<C> {
                 }
             }
         };
-        dialing.await
+        let wait = self.settings.dial_wait;
+        timeout(wait, dialing).await.unwrap_or_else(|_| {
+            Err(match self.addresses.last().cloned() {
+                Some(address) => DialError::TimedOut {
+                    address,
+                    timeout: wait,
+                },
+                None => DialError::NoAddress,
+            })
+        })
+    }
+
+    /// The progress of the control link, or of all bulk links.
+    pub(super) fn progress(&self, of_bulk: bool) -> u64 {
+        let (control, bulk) = self.slots.split_at(1);
+        let of = |slot: &Mutex<Slot<C>>| Some(slot.lock().client.as_ref()?.1.watch.progress() + 1);
+        let slots = if of_bulk { bulk } else { control };
+        slots.iter().filter_map(of).sum()
     }
 
     /// Whether slot `at` has an open link.
@@ -233,8 +254,8 @@ impl<C: Client> Peer<C> {
         trouble.last = Some((Instant::now() + wait, Arc::new(error.clone())));
     }
 
-    /// Dials the addresses until one reaches the peer, local Unix sockets first. Each address gets
-    /// an equal share of the remaining time.
+    /// Dials the addresses until one reaches the peer, local Unix sockets first. The next address
+    /// joins after a failure, or after an equal share of the caller's wait.
     async fn dial(&self) -> Result<Dialed, DialError> {
         let greeting = Greeting {
             service: C::SERVICE,
@@ -258,27 +279,34 @@ impl<C: Client> Peer<C> {
         let local = first.iter().filter(exists);
         let remote = self.addresses.iter().filter(|address| !here(address));
         let order: Vec<_> = local.chain(remote).collect();
-        let end = Instant::now() + self.settings.dial_timeout;
+        let PoolSettings {
+            dial_wait,
+            dial_timeout,
+            ..
+        } = *self.settings;
+        let share = dial_wait / u32::try_from(order.len().max(1)).unwrap_or(u32::MAX);
         let mut failed = match self.addresses.iter().find(here) {
             Some(socket) => DialError::NoSocket {
                 address: socket.clone(),
             },
             None => DialError::NoAddress,
         };
-        for (tried, address) in order.iter().enumerate() {
-            let left = u32::try_from(order.len() - tried).unwrap_or(u32::MAX);
-            let share = end.saturating_duration_since(Instant::now()) / left;
-            let dialed = dial_as(keyring, address, &greeting, share).await;
-            match dialed.and_then(|dialed| self.expected.check(dialed, address)) {
+        let (mut untried, mut attempts) = (order.into_iter(), FuturesUnordered::new());
+        loop {
+            attempts.extend(untried.next().map(|address| async {
+                let dialed = dial_as(keyring, address, &greeting, dial_timeout).await?;
+                self.expected.check(dialed, address)
+            }));
+            match timeout(share, attempts.next()).await {
                 // A master learns the address of another from their link.
-                Ok(dialed) if C::SERVICE == ServiceKind::Consensus => return Ok(dialed),
-                Ok(dialed) => {
-                    let left = end.saturating_duration_since(Instant::now());
-                    return Ok(dialed.nearer(keyring, later, &greeting, left).await);
+                Ok(Some(Ok(dialed))) if C::SERVICE == ServiceKind::Consensus => return Ok(dialed),
+                Ok(Some(Ok(dialed))) => {
+                    return Ok(dialed.nearer(keyring, later, &greeting, dial_wait).await);
                 }
-                Err(error) => failed = error,
+                Ok(Some(Err(error))) => failed = error,
+                Ok(None) => return Err(failed),
+                Err(_) => {}
             }
         }
-        Err(failed)
     }
 }

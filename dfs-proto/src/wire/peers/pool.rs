@@ -99,6 +99,14 @@ impl<C: Client> Pool<C> {
         self.peer(expected, peer).client(self.slot_of(key)).await
     }
 
+    /// A number that changes whenever a peer's control link, or else one of its bulk links, opens or
+    /// makes [progress](crate::wire::LinkWatch::progress).
+    pub fn progress(&self, peer: &[Address], of_bulk: bool) -> u64 {
+        let peers = self.peers.lock();
+        let entries = peers.get(peer).into_iter().flatten();
+        entries.map(|entry| entry.peer.progress(of_bulk)).sum()
+    }
+
     /// The keyring that the pool dials with.
     pub fn keyring(&self) -> &Keyring {
         &self.settings.keyring

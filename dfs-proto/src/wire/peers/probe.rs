@@ -13,6 +13,9 @@ use crate::{
 use std::sync::Arc;
 use std::time::Duration;
 
+/// As long as a writer waits for a link.
+const PROBE_WAIT: Duration = Duration::from_secs(3);
+
 /// Opens a new link to a minion, with a writer's choice of address, timeout and identity check.
 pub async fn probe(
     keyring: &Keyring,
@@ -27,6 +30,7 @@ pub async fn probe(
     let pool = Pool::new(PoolSettings {
         filesystem: Arc::new(move || filesystem),
         keyring: keyring.clone(),
+        dial_wait: PROBE_WAIT,
         ..PoolSettings::default()
     });
     pool.control_of(minion, &addresses).await

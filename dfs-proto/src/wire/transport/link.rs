@@ -10,7 +10,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll},
 };
@@ -36,7 +36,7 @@ enum Carrier {
 pub struct Link {
     carrier: Carrier,
     peer: Arc<str>,
-    open: Arc<AtomicBool>,
+    state: Arc<Observed>,
     /// The link ends when one of these completes.
     endings: Vec<BoxFuture<'static, ()>>,
     restricted: bool,
@@ -44,14 +44,25 @@ pub struct Link {
     pub(crate) revision: u8,
 }
 
+#[derive(Debug, Default)]
+struct Observed {
+    is_closed: AtomicBool,
+    progress: AtomicU64,
+}
+
 /// Observes whether a link is still usable, without owning it.
 #[derive(Clone, Debug)]
-pub struct LinkWatch(Arc<AtomicBool>);
+pub struct LinkWatch(Arc<Observed>);
 
 impl LinkWatch {
     /// Whether the link has neither failed nor been dropped.
     pub fn is_open(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        !self.0.is_closed.load(Ordering::Acquire)
+    }
+
+    /// A number that grows whenever bytes of a reply arrive, or the peer acknowledges bytes of a request.
+    pub fn progress(&self) -> u64 {
+        self.0.progress.load(Ordering::Relaxed)
     }
 }
 
@@ -60,7 +71,7 @@ impl Link {
         Link {
             carrier,
             peer: Arc::from(peer),
-            open: Arc::new(AtomicBool::new(true)),
+            state: Arc::default(),
             endings: Vec::new(),
             restricted: false,
             revision: 0,
@@ -104,12 +115,17 @@ impl Link {
 
     /// A watch that outlives the link.
     pub fn watch(&self) -> LinkWatch {
-        LinkWatch(self.open.clone())
+        LinkWatch(self.state.clone())
     }
 
     /// Marks the link as closed for all watches.
     pub(crate) fn mark_closed(&self) {
-        self.open.store(false, Ordering::Release);
+        self.state.is_closed.store(true, Ordering::Release);
+    }
+
+    /// Publishes [`LinkWatch::progress`].
+    pub(crate) fn set_progress(&self, progress: u64) {
+        self.state.progress.store(progress, Ordering::Relaxed);
     }
 
     /// Makes the codec stop receiving when `ending` completes.

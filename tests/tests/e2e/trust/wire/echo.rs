@@ -79,6 +79,7 @@ pub(super) fn member(authority: &Authority, role: Role, id: u64) -> Keyring {
 pub(super) fn pool<C: Client>(keyring: &Keyring) -> Pool<C> {
     Pool::new(PoolSettings {
         keyring: keyring.clone(),
+        dial_wait: SOON,
         dial_timeout: SOON,
         backoff_max: Duration::ZERO,
         ..PoolSettings::default()
