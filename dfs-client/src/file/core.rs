@@ -14,7 +14,6 @@ use dfs_host::{board::Board, clock::Clock, journal::Journal};
 use dfs_proto::{
     id::InodeId,
     session::{BadReplica, Recall},
-    timing::Timing,
     wire::Keyring,
 };
 use parking_lot::{Mutex, RwLock};
@@ -220,7 +219,7 @@ impl Core {
 
     /// Reserves dirty-byte budget without waiting; returns whether it succeeded.
     pub(crate) fn try_room(&self, bytes: u32) -> bool {
-        self.dirty.try_take(bytes)
+        self.dirty.try_take(bytes, self.now())
     }
 
     /// Reserves dirty-byte budget, waiting if necessary.
@@ -243,12 +242,12 @@ impl Core {
 
     /// Releases dirty-byte budget.
     pub(crate) fn give_back(&self, bytes: u64) {
-        self.dirty.give_back(bytes);
-        if self.is_leaving() {
-            self.dirty.fit(0);
-        } else if let Some(bytes) = self.minions.sent_within(Timing::DEFAULT.flush()) {
-            self.dirty.fit(bytes);
-        }
+        // The budget of a client that is leaving shrinks.
+        let delivered = match self.is_leaving() {
+            true => 0,
+            false => self.minions.delivered(),
+        };
+        self.dirty.give_back(bytes, delivered, self.now());
     }
 
     /// Records that a file has become dirty.

@@ -41,6 +41,16 @@ impl Budget {
         }
     }
 
+    /// Takes the whole budget for one extra read, if it allows one. [`Budget::refund`] returns it.
+    pub(crate) fn stake(&mut self) -> Option<u64> {
+        self.take().then(|| std::mem::take(&mut self.saved))
+    }
+
+    /// Returns a stake, because its read was of use.
+    pub(crate) fn refund(&mut self, stake: u64) {
+        self.saved = (self.saved + stake).min(EXTRA_AT_ONCE * READS_FOR_EXTRA);
+    }
+
     /// Takes a low-priority extra read, if the bucket stays at least half full.
     pub(crate) fn take_spare(&mut self) -> bool {
         let half = EXTRA_AT_ONCE / 2 * READS_FOR_EXTRA;

@@ -1,9 +1,7 @@
-//! Flow control for one network direction: estimates bandwidth and limits the bytes in flight.
-//! Pure.
+//! Estimates the bandwidth of the replies of minions, to limit read-ahead and hedged reads. Pure.
 //!
-//! On a slow network, excess requests time out in the queue, and their retries double the load.
-//! Bandwidth is therefore measured under load, and at most one second's worth of data may be in
-//! flight. Timeouts are extended by the expected queueing delay.
+//! On a slow network, prefetches delay the reads that a program waits for. Bandwidth is therefore
+//! measured under load. No estimate decides whether a request fails.
 
 use std::time::Duration;
 
@@ -23,13 +21,10 @@ pub(crate) const AT_ONCE: Duration = Duration::from_secs(1);
 /// The in-flight limit while there is no estimate.
 const UNKNOWN_BYTES: u64 = 8 << 20;
 
-/// Queueing delay that the normal timeouts already cover.
-const BEHIND_MIN: Duration = Duration::from_millis(200);
+/// The queueing delay from which the link counts as congested.
+const CONGESTED: Duration = Duration::from_millis(200);
 
-/// Maximum extension of a timeout.
-pub(crate) const BEHIND_MAX: Duration = Duration::from_secs(30);
-
-/// One direction.
+/// The transfers in flight, and the bandwidth so far.
 #[derive(Debug, Default)]
 pub(crate) struct Flow {
     in_flight: u64,
@@ -48,15 +43,6 @@ impl Flow {
             self.at = now;
         }
         self.in_flight += u64::from(bytes);
-    }
-
-    /// Starts a transfer if the in-flight limit allows it.
-    pub(crate) fn try_begin(&mut self, bytes: u32, now: Duration) -> bool {
-        let room = self.has_room(AT_ONCE);
-        if room {
-            self.begin(bytes, now);
-        }
-        room
     }
 
     /// Ends a transfer, completed or abandoned.
@@ -90,18 +76,10 @@ impl Flow {
         known.then(|| u64::try_from(within).unwrap_or(u64::MAX))
     }
 
-    /// Returns the timeout extension for a request queued behind all bytes in flight.
-    pub(crate) fn behind(&self) -> Duration {
-        let second = Duration::from_secs(1);
-        let Some(a_second) = self.within(second).filter(|_| self.is_loaded()) else {
-            return Duration::ZERO;
-        };
-        let behind = second.mul_f64(self.in_flight as f64 / a_second.max(1) as f64);
-        match behind < BEHIND_MIN {
-            true => Duration::ZERO,
-            // Allow for unknown competing traffic.
-            false => (behind * 2).min(BEHIND_MAX),
-        }
+    /// Whether a further transfer would wait behind the bytes in flight.
+    pub(crate) fn is_congested(&self) -> bool {
+        let is_exceeded = |most| self.in_flight >= most;
+        self.is_loaded() && self.within(CONGESTED).is_some_and(is_exceeded)
     }
 
     fn is_loaded(&self) -> bool {
@@ -112,136 +90,38 @@ impl Flow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
-    use std::collections::VecDeque;
 
-    const MIB: u64 = 1 << 20;
-    /// The timeout of an append without queueing.
-    const PATIENCE: Duration = Duration::from_millis(2500);
-    const TICK: Duration = Duration::from_millis(1);
+    const MIB: u32 = 1 << 20;
 
-    /// A FIFO network and a client that saturates it.
-    struct Network {
-        flow: Flow,
-        now: Duration,
-        /// Each transfer's start time, remaining bytes and last computed deadline.
-        queue: VecDeque<(Duration, u64, Duration)>,
-        arrived: u64,
-        longest: Duration,
-    }
-
-    impl Network {
-        fn new() -> Network {
-            Network {
-                flow: Flow::default(),
-                now: Duration::from_secs(100),
-                queue: VecDeque::new(),
-                arrived: 0,
-                longest: Duration::ZERO,
-            }
-        }
-
-        /// Simulates `time` at `rate` bytes per second; returns the number of timeouts.
-        fn pass(&mut self, time: Duration, rate: u64) -> u32 {
-            let (until, mut late) = (self.now + time, 0);
-            while self.now < until {
-                while self.queue.len() < 64 && self.flow.try_begin(1 << 20, self.now) {
-                    let until = self.now + PATIENCE + self.flow.behind();
-                    self.queue.push_back((self.now, MIB, until));
-                }
-                self.now += TICK;
-                // A waiter recomputes its deadline when it expires.
-                let behind = self.flow.behind();
-                for (since, _, until) in &mut self.queue {
-                    if self.now <= *until {
-                        break;
-                    }
-                    *until = *since + PATIENCE + behind;
-                }
-                let mut brings = rate / 1000;
-                while let Some((since, left, until)) = self.queue.front_mut() {
-                    let now = brings.min(*left);
-                    *left -= now;
-                    brings -= now;
-                    let waited = self.now - *since;
-                    let too_late = self.now > *until;
-                    if *left > 0 && !too_late {
-                        break;
-                    }
-                    late += u32::from(too_late);
-                    self.arrived += if too_late { 0 } else { MIB };
-                    self.longest = self.longest.max(waited);
-                    self.flow.end(1 << 20, !too_late, self.now);
-                    self.queue.pop_front();
-                }
-            }
-            late
-        }
-    }
-
-    proptest! {
-        /// From 5 Mbit/s to 10 Gbit/s, nothing times out and the network is saturated. Queueing
-        /// delay is little more than a second.
-        #[test]
-        fn a_slow_network_causes_no_timeouts(
-            (slowest, doubled) in (600u64 << 10..1200 << 10, 0u32..10),
-        ) {
-            let rate = slowest << doubled;
-            let mut network = Network::new();
-            prop_assert_eq!(network.pass(Duration::from_secs(30), rate), 0);
-            (network.arrived, network.longest) = (0, Duration::ZERO);
-            prop_assert_eq!(network.pass(Duration::from_secs(30), rate), 0);
-            prop_assert!(network.arrived + 2 * MIB >= rate / 1000 * 30_000, "{} of {rate}", network.arrived);
-            let most = Duration::from_millis(1500) + Duration::from_secs(1).mul_f64(MIB as f64 / rate as f64);
-            prop_assert!(network.longest <= most, "{:?}", network.longest);
+    /// Fetches so many MiB one after the other, each in `took`.
+    fn fetch(flow: &mut Flow, now: &mut Duration, count: u32, took: Duration) {
+        for _ in 0..count {
+            flow.begin(MIB, *now);
+            *now += took;
+            flow.end(MIB, true, *now);
         }
     }
 
     #[test]
-    fn a_drop_in_bandwidth_is_detected() {
-        let mut network = Network::new();
-        network.pass(Duration::from_secs(5), 100 * MIB);
-        let late = network.pass(Duration::from_secs(60), MIB);
-        assert!(late <= 64, "only those in flight: {late}");
-        assert_eq!(network.pass(Duration::from_secs(30), MIB), 0);
-    }
-
-    #[test]
-    fn a_timeout_without_an_estimate_assumes_a_slow_network() {
+    fn the_limit_follows_a_drop_in_bandwidth() {
         let (mut flow, mut now) = (Flow::default(), Duration::from_secs(100));
-        flow.begin(1 << 20, now);
-        now += PATIENCE;
-        flow.end(1 << 20, false, now);
-        flow.begin(1 << 20, now);
-        assert!(!flow.try_begin(1 << 20, now), "one at a time");
-        assert!(flow.behind() > PATIENCE);
-        now += Duration::from_millis(10);
-        flow.end(1 << 20, true, now);
-        assert!(flow.within(AT_ONCE) > Some(20 * MIB), "it is not slow");
+        fetch(&mut flow, &mut now, 500, Duration::from_millis(10));
+        flow.begin(4 * MIB, now);
+        assert!(flow.has_room(AT_ONCE) && !flow.is_congested());
+        flow.end(4 * MIB, true, now);
+        fetch(&mut flow, &mut now, 20, Duration::from_secs(1));
+        flow.begin(4 * MIB, now);
+        assert!(!flow.has_room(AT_ONCE) && flow.is_congested());
     }
 
-    /// A stalled peer does not throttle later small transfers.
     #[test]
-    fn small_transfers_are_not_throttled_after_a_stall() {
+    fn an_abandoned_first_transfer_suggests_a_slow_network_until_one_arrives() {
         let (mut flow, mut now) = (Flow::default(), Duration::from_secs(100));
-        (0..16).for_each(|_| flow.begin(50_000, now));
-        now += Duration::from_millis(1500);
-        (0..16).for_each(|_| flow.end(50_000, true, now));
-        let begun = (0..100).filter(|_| flow.try_begin(50_000, now));
-        assert!(begun.count() >= 11);
-    }
-
-    #[test]
-    fn a_stall_does_not_extend_timeouts() {
-        let mut network = Network::new();
-        network.pass(Duration::from_secs(5), 100 * MIB);
-        let mut flow = network.flow;
-        let queue = network.queue.iter();
-        queue.for_each(|_| flow.end(1 << 20, true, network.now));
-        (0..8).for_each(|_| flow.begin(1 << 20, network.now));
-        assert_eq!(flow.behind(), Duration::ZERO);
-        let mut unknown = Flow::default();
-        unknown.begin(1 << 20, network.now);
-        assert_eq!(unknown.behind(), Duration::ZERO);
+        flow.begin(MIB, now);
+        now += Duration::from_secs(3);
+        flow.end(MIB, false, now);
+        assert!(flow.within(AT_ONCE) < Some(MIB.into()));
+        fetch(&mut flow, &mut now, 1, Duration::from_millis(10));
+        assert!(flow.within(AT_ONCE) > Some(20 * u64::from(MIB)));
     }
 }

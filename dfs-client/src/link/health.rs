@@ -12,8 +12,7 @@ use dfs_proto::id::MinionId;
 use ejection::Ejection;
 use latency::Latencies;
 pub(crate) use latency::{Comparison, Signal};
-use patience::PATIENCE_MAX;
-pub(crate) use patience::{patience, silence};
+pub(crate) use patience::{PATIENCE_MAX, patience, silence};
 use std::time::Duration;
 
 /// How long a minion that did not answer counts as suspect.
@@ -31,7 +30,7 @@ pub(crate) enum State {
     Slow,
     /// Pings or syncs were slow. As `Slow`, and writes avoid the minion.
     Ejected,
-    /// A call failed recently. Reads try the minion last, writes avoid it, and timeouts are short.
+    /// A call failed recently. Reads try the minion last, writes avoid it, and syncs abandon it soon.
     Suspect,
 }
 
@@ -131,9 +130,9 @@ impl Health {
         self.ejection.is_ejected()
     }
 
-    /// Ends an expired ejection if pings are normal. Returns whether it did.
-    pub(crate) fn readmit(&mut self, now: Duration) -> bool {
-        self.ejection.end(now, &self.latencies)
+    /// Ends an expired ejection if pings are normal beside a `usual` one. Returns whether it did.
+    pub(crate) fn readmit(&mut self, now: Duration, usual: Duration) -> bool {
+        self.ejection.end(now, &self.latencies, usual)
     }
 
     /// Ends suspicion and ejection early, because writes need this minion in place of another.

@@ -1,6 +1,7 @@
 //! Connections to the minions: the roster, their health, and single calls.
 //!
-//! This module never retries, because recovery depends on the request.
+//! This module never retries, because recovery depends on the request. A call fails only when its link
+//! falls silent: a transfer may take any time, and the minion limits its own work.
 
 mod cuts;
 mod flows;
@@ -10,7 +11,7 @@ mod stalls;
 
 use super::{
     budget::{Budget, Counts, Tally},
-    flow::BEHIND_MAX,
+    flow::Flow,
     health::{Comparison, Health, Signal, State},
     waits::{Wait, Waits},
 };
@@ -26,10 +27,8 @@ use dfs_proto::{
     id::{BlockId, FilesystemId, MinionId},
     minion::{Liveness, MinionEntry},
     service::{Append, Appended, BlockBytes, MinionClient},
-    wire::{Address, Keyring, Pool, PoolSettings, within},
+    wire::{Address, DialError, Keyring, Pool, PoolSettings, unless_silent, within},
 };
-use flows::Flows;
-pub(crate) use flows::Transfer;
 use futures::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
 pub(crate) use reads::Patience;
@@ -37,13 +36,21 @@ pub(crate) use stalls::STALL_MIN;
 use std::{
     collections::HashMap,
     future::Future,
-    sync::{Arc, OnceLock},
+    pin::pin,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::Poll,
     time::Duration,
 };
 use tarpc::{client::RpcError, context::Context};
 
-/// Timeout of a call to a minion that failed recently.
-const SUSPECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The deadline of a call whose link never falls silent: the longest that the wire allows.
+const CALL_MAX: Duration = Duration::from_secs(600);
+
+/// The name of an append among the waits.
+const APPEND: &str = "an append";
 
 /// The reason why a call to a minion failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -54,7 +61,7 @@ pub(crate) enum Failure {
     /// The minion is unreachable, or the link broke.
     #[error("{0}")]
     Unreachable(String),
-    /// No answer in time.
+    /// The link was silent for this long.
     #[error("no answer within {} ms", .0.as_millis())]
     TimedOut(Duration),
     /// The minion could not send its reply, most likely because it exceeds a frame.
@@ -112,6 +119,12 @@ impl Peer {
         slow
     }
 
+    /// Like [`Peer::judge`], and returns whether that verdict has lasted long enough for an ejection.
+    fn stays_slow(&self, signal: Signal, medians: &[(MinionId, Duration)], now: Duration) -> bool {
+        self.judge(signal, medians);
+        self.health.lock().latencies.stays_outlier(signal, now)
+    }
+
     /// Whether the minion appears fit for new blocks.
     fn is_sound(&self, now: Duration) -> bool {
         self.entry.liveness == Liveness::Alive && !self.state(now).is_doubted()
@@ -146,10 +159,11 @@ pub(crate) struct Minions {
     budget: Mutex<Budget>,
     pub(crate) counts: Counts,
     reported: Mutex<Tally>,
-    flows: Flows,
+    inbound: Mutex<Flow>,
     cuts: cuts::Cuts,
-    /// The moving average of the latency of appends.
-    append_time: Mutex<Duration>,
+    appends: Mutex<stalls::Appends>,
+    /// See [`Minions::moved`].
+    moved: AtomicU64,
 }
 
 impl Minions {
@@ -179,8 +193,9 @@ impl Minions {
             counts: Counts::default(),
             cuts: cuts::Cuts::default(),
             reported: Mutex::default(),
-            flows: Flows::default(),
-            append_time: Mutex::default(),
+            inbound: Mutex::default(),
+            appends: Mutex::default(),
+            moved: AtomicU64::new(0),
         }
     }
 
@@ -300,17 +315,36 @@ impl Minions {
         peers.get(&minion).is_none_or(|p| p.state(now).is_doubted())
     }
 
-    /// Appends to a block at the head of its chain.
+    /// A number that grows whenever bytes of an append reach a minion. The repetitions of failed appends
+    /// count only once they succeed.
+    pub(crate) fn moved(&self) -> u64 {
+        self.moved.load(Ordering::Relaxed)
+    }
+
+    /// A number that changes whenever a minion's bulk links make progress.
+    pub(crate) fn progress(&self, minion: MinionId) -> u64 {
+        let peers = self.peers.read();
+        let peer = peers.get(&minion);
+        peer.map_or(0, |peer| self.pool.progress(&peer.addresses, true))
+    }
+
+    /// Appends to a block at the head of its chain. Drops `turn` once the request is in its link's queue.
     pub(crate) async fn append(
         &self,
         head: MinionId,
-        append: Append,
+        (append, turn): (Append, impl Sized),
         timeout: Duration,
     ) -> Result<Appended, MinionFailure> {
         let key = append.block.0;
-        let what = ("an append", timeout);
+        let what = (APPEND, timeout);
         let appending = self.call(head, Some(key), what, |link, context| async move {
-            link.client.append(context, append).await
+            let mut reply = pin!(link.client.append(context, append));
+            let first = futures::poll!(&mut reply);
+            drop(turn);
+            match first {
+                Poll::Ready(reply) => reply,
+                Poll::Pending => reply.await,
+            }
         });
         appending.await.inspect_err(|failed| {
             if let (Failure::TimedOut(_), Some(peer)) =
@@ -383,26 +417,6 @@ impl Minions {
         }
     }
 
-    /// Awaits a reply for `timeout` plus the estimated queueing delay.
-    async fn in_time<T>(
-        &self,
-        answer: impl Future<Output = Result<T, RpcError>>,
-        timeout: Duration,
-    ) -> Result<T, RpcError> {
-        tokio::pin!(answer);
-        let began = self.clock.monotonic();
-        loop {
-            let until = began + timeout + self.behind();
-            let left = until.saturating_sub(self.clock.monotonic());
-            if left.is_zero() {
-                return Err(RpcError::DeadlineExceeded);
-            }
-            if let Ok(answer) = tokio::time::timeout(left, &mut answer).await {
-                return answer;
-            }
-        }
-    }
-
     async fn call<T, F, Answer>(
         &self,
         minion: MinionId,
@@ -425,25 +439,39 @@ impl Minions {
                 "it is not in the roster".to_owned(),
             )));
         };
-        let began = self.clock.monotonic();
-        let timeout = match health.lock().state(began) == State::Suspect {
-            true => timeout.min(SUSPECT_TIMEOUT),
-            false => timeout,
-        };
         let _row = self.waits.write(Wait::Minion { minion, what });
-        let dialed = match bulk {
-            Some(key) => self.pool.bulk_of((minion, identity), &addresses, key).await,
-            None => self.pool.control_of((minion, identity), &addresses).await,
+        let answer = async {
+            loop {
+                let dialed = match bulk {
+                    Some(key) => self.pool.bulk_of((minion, identity), &addresses, key).await,
+                    None => self.pool.control_of((minion, identity), &addresses).await,
+                };
+                match dialed {
+                    Ok(client) => return Ok(call(client, within(CALL_MAX)).await),
+                    // The dial continues.
+                    Err(DialError::TimedOut { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
         };
-        let client = match dialed {
-            Ok(client) => client,
-            Err(error) => {
+        let mut seen = None;
+        let progress = || {
+            let progress = self.pool.progress(&addresses, bulk.is_some());
+            let has_moved = seen.replace(progress).is_some_and(|seen| seen != progress);
+            if has_moved && what == APPEND && !self.appends.lock().are_failing() {
+                self.moved.fetch_add(1, Ordering::Relaxed);
+            }
+            progress
+        };
+        let answer = pin!(answer);
+        let answer = match unless_silent(timeout, progress, answer).await {
+            Some(Ok(answer)) => answer,
+            Some(Err(error)) => {
                 health.lock().failed(self.clock.monotonic());
                 return Err(fail(Failure::Unreachable(error.to_string())));
             }
+            None => Err(RpcError::DeadlineExceeded),
         };
-        let answer = call(client, within(timeout + BEHIND_MAX * 2));
-        let answer = self.in_time(answer, timeout).await;
         let now = self.clock.monotonic();
         match answer {
             Ok(Ok(answer)) => {

@@ -13,10 +13,10 @@ mod tickets;
 mod waits;
 
 pub use activity::ActivitySource;
-pub(crate) use budget::{Counts, Tally};
+pub(crate) use budget::Tally;
 pub(crate) use lease::{Lease, Reply, Source};
 pub(crate) use master::{Master, MasterClock, ask};
-pub(crate) use minions::{Failure, MinionFailure, Minions, Patience, STALL_MIN, Transfer};
+pub(crate) use minions::{Failure, MinionFailure, Minions, Patience, STALL_MIN};
 pub(crate) use order::Order;
 pub(crate) use session::Session;
 pub use waits::Wait;

@@ -2,25 +2,34 @@
 //!
 //! The first valid reply wins, and the other requests are cancelled on the wire. A replica is late
 //! beyond about its p95 latency. A budget limits hedging, so that an overloaded cluster gets little
-//! extra load, and a congested link none. An unresponsive minion is bypassed regardless of the budget,
-//! because a freeze is not overload. Each piece's checksum is verified once, on arrival.
+//! extra load, and a congested link none. A minion that is silent while another one answers is bypassed
+//! regardless of the budget, because a freeze is not overload. Each piece's checksum is verified once, on arrival.
 
 use crate::{
     cache::Run,
-    link::{Counts, Failure, MinionFailure, Minions, Order, Patience},
+    link::{Failure, MinionFailure, Minions, Order, Patience},
 };
 use dfs_proto::{block::BlockPlace, checksum::Crc32c, id::MinionId, service::BlockBytes};
 use futures::{StreamExt, stream::FuturesUnordered};
 use std::{sync::Arc, time::Duration};
-use tokio::{runtime::Handle, time::sleep};
+use tokio::{
+    runtime::Handle,
+    time::{sleep, timeout},
+};
 
-/// Timeout of a read from one replica.
+/// The silence after which a read from one replica fails.
 const ATTEMPT_MAX: Duration = Duration::from_secs(3);
 
 /// The longest wait for a minion whose heartbeats the master misses, before the next replica is asked.
 const MISSED_WAIT: Duration = Duration::from_millis(500);
 
-/// Interval for rechecking the budget and the minion's responsiveness.
+/// The further silence after another minion has answered a ping, as a multiple of its latency.
+const SILENT_ROUND_TRIPS: u32 = 16;
+
+/// A slower ping shows that the client's own link is distant or full.
+const NEAR_PING: Duration = Duration::from_millis(25);
+
+/// Interval for rechecking the budget.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The ranges of a block that one request reads.
@@ -77,7 +86,7 @@ pub(crate) async fn hedge(
     let mut untried = replicas.into_iter();
     let mut attempts = FuturesUnordered::new();
     let mut waiting: Vec<Asked> = Vec::new();
-    let mut failures: Vec<MinionFailure> = Vec::new();
+    let (mut failures, mut stake) = (Vec::new(), 0);
     loop {
         if attempts.is_empty() {
             let Some(minion) = untried.next() else {
@@ -95,7 +104,7 @@ pub(crate) async fn hedge(
                 match outcome {
                     Ok(run) => {
                         if hedged {
-                            Counts::count(&minions.counts.won);
+                            minions.won(stake);
                         }
                         lose(minions, range, &waiting);
                         return Ok(run);
@@ -106,7 +115,8 @@ pub(crate) async fn hedge(
                     }
                 }
             }
-            () = lateness(minions, last), if untried.len() > 0 => {
+            staked = lateness(minions, last, untried.as_slice()), if untried.len() > 0 => {
+                stake += staked;
                 if let Some(minion) = untried.next() {
                     waiting.push(ask(minions, range, minion));
                     attempts.push(attempt(minions, range, minion));
@@ -132,31 +142,54 @@ fn lose(minions: &Minions, range: Range<'_>, waiting: &[Asked]) {
     }
 }
 
-/// Waits until this request should be hedged.
-async fn lateness(minions: &Minions, asked: Asked) {
-    loop {
-        let waited = minions.now().saturating_sub(asked.at);
-        // Reads that hang on a frozen minion resemble a slow link, and stretch the delays below.
-        if waited >= MISSED_WAIT && minions.is_missed(asked.minion) {
-            return minions.passed_over(asked.minion);
+/// Waits until this request should be hedged at one of the `others`. Returns the stake of that read.
+async fn lateness(minions: &Minions, asked: Asked, others: &[MinionId]) -> u64 {
+    let Asked {
+        minion, patience, ..
+    } = asked;
+    let waited = || minions.now().saturating_sub(asked.at);
+    sleep(patience.late.saturating_sub(waited())).await;
+    let budgeted = async {
+        // If no replica is known to be fast, the client's own link may be the cause.
+        let may_help = patience.is_measured()
+            || Box::pin(timeout(NEAR_PING, minions.first_ping(others)))
+                .await
+                .is_ok();
+        loop {
+            if may_help && let Some(stake) = minions.may_ask_more(patience) {
+                return stake;
+            }
+            // A minion with one hung disk is not silent.
+            let is_stuck = waited() >= ATTEMPT_MAX && minions.is_outpaced(minion, asked.at);
+            if is_stuck || waited() >= MISSED_WAIT && minions.is_missed(minion) {
+                minions.passed_over(minion);
+                return 0;
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        if waited < asked.patience.late {
-            sleep((asked.patience.late - waited).min(MISSED_WAIT)).await;
-            continue;
+    };
+    let silent = async {
+        let mut limit = patience.silent - patience.late;
+        loop {
+            let before = minions.progress(minion);
+            sleep(limit).await;
+            limit = patience.silent;
+            let is_silent = || minions.progress(minion) == before;
+            if is_silent()
+                && let Some(took) = minions.first_ping(others).await
+            {
+                // On a distant link, a dial or a lost packet is silent for some round trips.
+                sleep(took * SILENT_ROUND_TRIPS).await;
+                if is_silent() {
+                    return minions.passed_over(minion);
+                }
+            }
         }
-        if minions.may_ask_more() {
-            return;
-        }
-        // On a slow link, the reply itself may take longer than the delay at the request.
-        let silence = asked.patience.silent.max(minions.behind());
-        if waited >= silence && !minions.has_answered(asked.minion, asked.at) {
-            return minions.passed_over(asked.minion);
-        }
-        sleep(match silence.saturating_sub(waited) {
-            Duration::ZERO => POLL_INTERVAL,
-            left => left.min(POLL_INTERVAL),
-        })
-        .await;
+    };
+    tokio::select! {
+        biased;
+        stake = budgeted => stake,
+        () = Box::pin(silent) => 0,
     }
 }
 

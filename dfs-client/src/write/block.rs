@@ -15,9 +15,10 @@ use dfs_proto::{
     payload::Payload,
     service::{Append, Appended},
 };
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
-use tokio::time::sleep;
+use tokio::{sync::oneshot, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 /// Interval at which a slow append pings its minions to find the laggard.
@@ -38,6 +39,8 @@ struct Progress {
     closed: Option<u32>,
     /// A seal was requested from the master.
     sealing: bool,
+    /// Closes when the last reserved append has been sent.
+    last_turn: Option<oneshot::Receiver<()>>,
     /// A file with data in the block.
     inode: Option<InodeId>,
 }
@@ -72,10 +75,13 @@ pub(crate) struct Acknowledged {
     pub(crate) synced: bool,
 }
 
-/// A block range reserved for one append.
+/// A block range reserved for one append. Appends leave in this order, because a minion waits only
+/// briefly for a predecessor, which a slow link may delay for much longer.
 #[derive(Debug)]
 pub(crate) struct Reserved {
     pub(crate) offset: u32,
+    predecessor: Option<oneshot::Receiver<()>>,
+    turn: oneshot::Sender<()>,
 }
 
 impl OpenBlock {
@@ -128,7 +134,13 @@ impl OpenBlock {
         let offset = progress.next;
         progress.next += bytes;
         progress.in_flight += 1;
-        Some(Reserved { offset })
+        let (turn, sent) = oneshot::channel();
+        let predecessor = progress.last_turn.replace(sent);
+        Some(Reserved {
+            offset,
+            predecessor,
+            turn,
+        })
     }
 
     /// Returns the file that was last written to the block.
@@ -170,9 +182,17 @@ impl OpenBlock {
             timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
         };
         let wait = timeout + Duration::from_millis(500);
+        let in_order = async {
+            OptionFuture::from(reserved.predecessor).await;
+            if self.broke.is_cancelled() {
+                return Err(None);
+            }
+            let appended = minions.append(*head, (append, reserved.turn), wait).await;
+            appended.map_err(Some)
+        };
         let outcome = tokio::select! {
             biased;
-            outcome = minions.append(*head, append, wait) => outcome.map_err(Some),
+            outcome = in_order => outcome,
             () = self.broke.cancelled() => Err(None),
             minion = self.laggard(minions) => Err(Some(MinionFailure {
                 minion,
@@ -189,6 +209,7 @@ impl OpenBlock {
             }
             Err(failure) => {
                 self.close();
+                minions.append_failed();
                 Err(failure.map(|failure| self.blame(minions, failure, load.bytes, took)))
             }
         }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    link::{Failure, Master, MinionFailure, Minions, Session, Transfer, Wait, Waits},
+    link::{Failure, Master, MinionFailure, Minions, Session, Wait, Waits},
 };
 use dfs_proto::{
     block::{BlockPlace, Copies},
@@ -41,8 +41,8 @@ const SPARES_MAX: usize = 4;
 /// Fill level at which a stream's next block is preallocated.
 const ALLOCATE_AHEAD_AT: u32 = BLOCK_BYTES_MAX / 4 * 3;
 
-/// Maximum bytes in flight per stream. Further appends wait unsent, so their timeouts exclude that
-/// queueing. A minion that writes 4 MB/s thus counts as slow, not as dead.
+/// Maximum bytes in flight per stream. Further appends wait unsent, so that the minions' timeouts
+/// exclude that queueing.
 const WINDOW_BYTES: usize = 8 << 20;
 
 /// A flush destination with its current block, if any.
@@ -221,13 +221,14 @@ impl Blocks {
         let until = Instant::now() + self.timeout;
         let window = timeout_at(until, share.window.acquire_many(load.bytes));
         let Ok(Ok(_window)) = window.await else {
-            return Err(self.waited_for_others());
+            let (waited_for, after) = ("appends before this one".to_owned(), self.timeout);
+            return Err(Error::TimedOut { waited_for, after });
         };
         let mut avoid: Vec<MinionId> = Vec::new();
         let mut wait = Duration::ZERO;
         loop {
             let room = self.room(share, session, (owner, load.bytes), &avoid, until);
-            let (in_flight, block, reserved) = room.await?;
+            let (block, reserved) = room.await?;
             let first = self.pieces.fetch_add(1024, Ordering::Relaxed);
             let sent = block.append(&self.minions, (owner.inode, load), reserved, first, sync);
             let began = Instant::now();
@@ -236,13 +237,11 @@ impl Blocks {
                     if sync {
                         self.note_ride(began.elapsed());
                     }
-                    in_flight.have_arrived();
                     self.seal_if_closed(&block);
                     return Ok((block, acknowledged));
                 }
                 Err(failure) => failure,
             };
-            drop(in_flight);
             self.seal_if_closed(&block);
             if session.ended.is_cancelled() {
                 return Err(Error::SessionLost);
@@ -280,15 +279,7 @@ impl Blocks {
         }
     }
 
-    fn waited_for_others(&self) -> Error {
-        Error::TimedOut {
-            waited_for: "appends before this one".to_owned(),
-            after: self.timeout,
-        }
-    }
-
-    /// Reserves `bytes` in flow control and in the block of `share`, replacing a full block.
-    /// Nothing counts as in flight during the replacement.
+    /// Reserves `bytes` in the block of `share`, replacing a full block.
     async fn room(
         &self,
         share: &Share,
@@ -296,15 +287,12 @@ impl Blocks {
         (owner, bytes): (Owner, u32),
         avoid: &[MinionId],
         until: Instant,
-    ) -> Result<(Transfer<'_>, Arc<OpenBlock>, Reserved), Error> {
+    ) -> Result<(Arc<OpenBlock>, Reserved), Error> {
         let mut avoid = avoid.to_vec();
         loop {
-            let in_flight = timeout_at(until, self.minions.send_soon(bytes)).await;
-            let in_flight = in_flight.map_err(|_| self.waited_for_others())?;
-            if let Some((block, reserved)) = self.room_now(share, session, (owner, bytes)) {
-                return Ok((in_flight, block, reserved));
+            if let Some(room) = self.room_now(share, session, (owner, bytes)) {
+                return Ok(room);
             }
-            drop(in_flight);
             let _replacing = share.replacing.lock().await;
             // Another task may have replaced the block meanwhile.
             if share.block.lock().is_none() {

@@ -3,20 +3,24 @@
 use super::{block::OpenBlock, blocks::Blocks};
 use crate::{
     error::Error,
-    link::{Failure, Session},
+    link::{Failure, MinionFailure, Session},
 };
 use dfs_proto::{
     change::Change,
-    error::FsError,
+    error::{BlockError, FsError},
     id::{BlockId, InodeId, SessionId},
     service::MasterClient,
 };
-use futures::future::{join_all, try_join_all};
+use futures::{
+    StreamExt,
+    future::{join_all, try_join_all},
+    stream::FuturesUnordered,
+};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Interval for polling whether another session has synced its writes.
 pub(crate) const OTHERS_SYNC: Duration = Duration::from_millis(200);
@@ -24,13 +28,29 @@ pub(crate) const OTHERS_SYNC: Duration = Duration::from_millis(200);
 /// Maximum bytes for which an append carries their sync, saving a round trip.
 pub(crate) const RIDE_BYTES: u64 = 256 << 10;
 
-/// Timeout of a sync on one replica.
+/// The silence after which a sync fails. A minion reports a hung disk a little sooner.
+const SILENCE_MAX: Duration = Duration::from_secs(11);
+
+/// A replica is abandoned after this time, and after so many times as long as the others have taken.
 const SYNC_MAX: Duration = Duration::from_secs(3);
+const SYNC_FACTOR: u32 = 4;
+
+/// The same time for a minion that has failed recently.
+const SUSPECT_SYNC_MAX: Duration = Duration::from_millis(500);
 
 /// An append that carries its sync does not show which replica is slow. After one of this duration,
 /// so many appends are followed by a sync call to each replica.
 const SLOW_RIDE: Duration = Duration::from_millis(250);
 const SEPARATE_SYNCS: u32 = 16;
+
+/// Whether a minion runs, and has lost the bytes that it had acknowledged.
+fn lacks_bytes(failed: &MinionFailure) -> bool {
+    use BlockError::{Damaged, NotHere, Short};
+    matches!(
+        failed.failure,
+        Failure::Refused(NotHere(_) | Short { .. } | Damaged { .. })
+    )
+}
 
 impl Blocks {
     /// Whether the next append may carry its sync.
@@ -114,6 +134,7 @@ impl Blocks {
         end: u32,
         until: Instant,
     ) -> Result<(), Error> {
+        let began = Instant::now();
         loop {
             let _syncing = block.syncing.lock().await;
             if block.synced() >= end {
@@ -121,11 +142,7 @@ impl Blocks {
             }
             let target = block.acked().max(end);
             let replicas = &block.place.replicas;
-            let syncs = replicas
-                .iter()
-                .map(|m| self.minions.sync(*m, &block.place, target, SYNC_MAX));
-            let outcomes = join_all(syncs).await;
-            let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
+            let failures = self.sync_replicas(block, target).await;
             if failures.is_empty() {
                 block.note_synced(target);
                 self.minions.judge_syncs(&block.place, block.least());
@@ -145,16 +162,50 @@ impl Blocks {
                 block.note_synced(target);
                 return Ok(());
             }
-            if Instant::now() >= until {
+            let is_lost = failures.iter().filter(|one| lacks_bytes(one)).count() == replicas.len();
+            // The blocks of an ended session are the master's to seal.
+            let is_over = Instant::now() >= until || block.session.ended.is_cancelled();
+            if is_over || is_lost || self.is_cut_short(block, end).await {
                 let why: Vec<String> = failures.iter().map(ToString::to_string).collect();
                 let (block, why) = (block.id(), why.join("; "));
                 return Err(Error::TimedOut {
                     waited_for: format!("a sync of block {block} on {replicas:?}: {why}"),
-                    after: self.timeout,
+                    after: began.elapsed(),
                 });
             }
             sleep(Duration::from_millis(200)).await;
         }
+    }
+
+    /// Syncs all replicas at once, and returns the failures. Only a replica that is far slower than
+    /// one that has synced counts as late.
+    async fn sync_replicas(&self, block: &OpenBlock, end: u32) -> Vec<MinionFailure> {
+        let (began, minions) = (Instant::now(), &self.minions);
+        let mut pending = block.place.replicas.clone();
+        let sync = |m| async move { (m, minions.sync(m, &block.place, end, SILENCE_MAX).await) };
+        let mut syncs: FuturesUnordered<_> = pending.iter().copied().map(sync).collect();
+        let (mut failures, mut usual) = (Vec::new(), None::<Duration>);
+        while !pending.is_empty() {
+            let least = match pending.iter().all(|minion| minions.is_suspect(*minion)) {
+                true => SUSPECT_SYNC_MAX,
+                false => SYNC_MAX,
+            };
+            let next = match usual.map(|usual| least.max(usual * SYNC_FACTOR)) {
+                Some(limit) => timeout_at(began + limit, syncs.next()).await.ok().flatten(),
+                None => syncs.next().await,
+            };
+            let Some((minion, outcome)) = next else { break };
+            pending.retain(|other| *other != minion);
+            match outcome {
+                Ok(()) => usual = Some(began.elapsed()),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        failures.extend(pending.into_iter().map(|minion| MinionFailure {
+            minion,
+            failure: Failure::TimedOut(began.elapsed()),
+        }));
+        failures
     }
 
     /// Whether the master knows the block to be complete on enough minions. A failed minion's data
@@ -188,24 +239,28 @@ impl Blocks {
             Ok(Ok(pending)) => pending.answer.is_empty(),
             Ok(Err(_)) | Err(_) => false,
         };
-        kept && self.is_sealed_whole(block).await
+        kept && self.sealed_length(block).await >= block.closed_at()
     }
 
-    /// Whether the block was sealed at this client's length, and not shorter because its tail was
+    /// Whether the bytes below `end` are known to be lost, because no replica had them at the seal.
+    async fn is_cut_short(&self, block: &OpenBlock, end: u32) -> bool {
+        let sealed = self.sealed_length(block).await;
+        sealed.is_some_and(|length| length < end)
+    }
+
+    /// The length at which the master has sealed a closed block; less than this client's if its tail was
     /// lost. An unreferenced block counts as whole.
-    async fn is_sealed_whole(&self, block: &OpenBlock) -> bool {
-        let Some(length) = block.closed_at() else {
-            return false;
-        };
+    async fn sealed_length(&self, block: &OpenBlock) -> Option<u32> {
+        let length = block.closed_at()?;
         let seal = Change::Seal {
             block: block.id(),
             length,
         };
         match self.master.change(&block.session, seal).await {
-            Ok(_) | Err(Error::Refused(FsError::NotYourBlock(_))) => true,
+            Ok(_) | Err(Error::Refused(FsError::NotYourBlock(_))) => Some(length),
             // The master measured the block while the session was dormant.
-            Err(Error::Refused(FsError::BlockSealed { length: at, .. })) => at >= length,
-            Err(_) => false,
+            Err(Error::Refused(FsError::BlockSealed { length: at, .. })) => Some(at),
+            Err(_) => None,
         }
     }
 

@@ -44,10 +44,7 @@ fn punching_a_large_file_frees_space_on_the_minions() {
     let punch = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
     kernel::fallocate(&file, punch, at, len).expect("is punched");
     // One piece remains at each edge of the hole.
-    let freed = before - COPIES * (len - (256 << 10));
-    // After an ejection, repairs add third copies meanwhile. Even two whole copies take more than that.
-    let repaired = 3 * ((115 << 20) - len);
-    wait_used(&cluster, freed.max(repaired));
+    wait_used(&cluster, before - COPIES * (len - (256 << 10)));
     let status = cluster.status();
     assert!(status.alarms.is_empty(), "{:?}", status.alarms);
 

@@ -245,8 +245,7 @@ fn a_clone_moves_no_bytes_and_is_independent_of_its_source() {
     let bytes = 100 << 20;
     pattern::write(&at.join("big"), 1, bytes).expect("is written");
     shell::ok(&format!("sync {}", at.join("big").display()));
-    // On a busy machine a block may get its third copy only now. Headers add less than 1 %.
-    let before = on_minions(&cluster).max(3 * (101 << 10));
+    let before = on_minions(&cluster);
     let took = shell::run(&format!("cd {}; cp big copy", at.display())).took;
     assert!(took < Duration::from_secs(3), "{took:?}");
     pattern::verify(&at.join("copy"), 1, bytes).expect("the copy is the same");

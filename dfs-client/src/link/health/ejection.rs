@@ -43,8 +43,8 @@ impl Ejection {
 
     /// Readmits the minion if its ejection has expired and its latency is normal. Returns whether
     /// it did.
-    pub(super) fn end(&mut self, now: Duration, latencies: &Latencies) -> bool {
-        let over = self.ejected && self.until <= now && latencies.pings_are_normal(now);
+    pub(super) fn end(&mut self, now: Duration, latencies: &Latencies, usual: Duration) -> bool {
+        let over = self.ejected && self.until <= now && latencies.pings_are_normal(now, usual);
         if over {
             self.cancel(now);
         }
@@ -132,7 +132,7 @@ mod tests {
                             .collect();
                         let quick = young.iter().filter(|(_, took)| *took == MS).count();
                         let well = young.len() >= 4 && quick * 2 >= young.len();
-                        prop_assert_eq!(ejection.end(now, &latencies), served && well);
+                        prop_assert_eq!(ejection.end(now, &latencies, Duration::ZERO), served && well);
                         if served && well {
                             spells.last_mut().unwrap().1 = Some(now);
                         }

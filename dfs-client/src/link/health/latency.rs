@@ -16,6 +16,10 @@ const RECOVERED_FACTOR: u32 = 2;
 /// Ping latency that always counts as normal. Overloaded machines still meet it.
 const PING_NORMAL: Duration = Duration::from_millis(100);
 
+/// An ejection needs an outlier for this time, and in so many verdicts in a row. A busy machine delays
+/// single processes for less.
+const LASTING: (Duration, u32) = (Duration::from_secs(2), 4);
+
 /// A kind of request whose latencies are comparable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Signal {
@@ -84,6 +88,8 @@ impl Comparison {
 pub(crate) struct Latencies {
     samples: [Quantiles; SIGNALS],
     outlier: [bool; SIGNALS],
+    /// The time of the first of the latest verdicts that found an outlier, and their number.
+    streaks: [Option<(Duration, u32)>; SIGNALS],
     best_ping: Option<Duration>,
 }
 
@@ -135,9 +141,18 @@ impl Latencies {
         self.outlier[signal as usize]
     }
 
-    /// Whether recent pings are fast enough to end an ejection.
-    pub(super) fn pings_are_normal(&self, now: Duration) -> bool {
-        let limit = PING_NORMAL.max(self.best_ping.unwrap_or_default() * RECOVERED_FACTOR);
+    /// Counts the last verdict. Returns whether the minion has been an outlier long enough for an ejection.
+    pub(crate) fn stays_outlier(&mut self, signal: Signal, now: Duration) -> bool {
+        let (is_outlier, streak) = (self.is_outlier(signal), &mut self.streaks[signal as usize]);
+        let (since, count) = streak.unwrap_or((now, 0));
+        *streak = is_outlier.then_some((since, count + 1));
+        is_outlier && now >= since + LASTING.0 && count + 1 >= LASTING.1
+    }
+
+    /// Whether recent pings are fast enough to end an ejection, while another minion takes `usual`.
+    pub(super) fn pings_are_normal(&self, now: Duration, usual: Duration) -> bool {
+        let limit =
+            PING_NORMAL.max(self.best_ping.unwrap_or_default().max(usual) * RECOVERED_FACTOR);
         self.median(now, Signal::Ping).is_some_and(|m| m < limit)
     }
 }
@@ -194,6 +209,19 @@ mod tests {
             pings += 1;
         }
         assert!((60..200).contains(&pings), "{pings} pings");
+    }
+
+    #[test]
+    fn only_an_outlier_of_two_seconds_is_ejected() {
+        let mut latencies = Latencies::default();
+        let mut is_ejected = |own, tenths: u32| {
+            judged(&mut latencies, Signal::Sync, &[own; 16], &[10]);
+            latencies.stays_outlier(Signal::Sync, NOW + tenths * 100 * MS)
+        };
+        assert!((0..20).all(|tenths| !is_ejected(900, tenths)));
+        assert!(!is_ejected(10, 20));
+        assert!((21..41).all(|tenths| !is_ejected(900, tenths)));
+        assert!(is_ejected(900, 41));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 const PATIENCE_MIN: Duration = Duration::from_millis(5);
 
 /// Maximum hedge delay.
-pub(super) const PATIENCE_MAX: Duration = Duration::from_millis(300);
+pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(300);
 
 /// Multiple of the hedge delay after which an unresponsive minion is bypassed.
 const SILENT_TIMES: u32 = 4;

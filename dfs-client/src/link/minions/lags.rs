@@ -6,8 +6,16 @@
 
 use super::{Minions, Peer, Peers, medians};
 use crate::link::health::Signal;
-use dfs_proto::{block::BlockPlace, id::MinionId, wire::within};
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use dfs_proto::{
+    block::BlockPlace,
+    id::MinionId,
+    wire::{DialError, within},
+};
+use futures::{
+    StreamExt,
+    future::{join, join_all},
+    stream::FuturesUnordered,
+};
 use std::time::Duration;
 
 /// A minion counts as stalled if its ping takes this long while another has replied.
@@ -24,6 +32,7 @@ impl Minions {
     ) -> Option<MinionId> {
         let began = self.clock.monotonic();
         let mut pings: FuturesUnordered<_> = minions.iter().map(|m| self.ping(*m)).collect();
+        let progress = Vec::from_iter(minions.iter().map(|m| (*m, self.progress(*m))));
         let mut one_answered = false;
         while let Some((minion, took)) = pings.next().await {
             let now = self.clock.monotonic();
@@ -35,8 +44,9 @@ impl Minions {
                 // An unreachable minion fails the append at once anyway.
                 continue;
             };
-            one_answered |= took < PING_MAX / 4;
-            let stalled = took >= PING_MAX && one_answered;
+            one_answered |= took < PING_MAX / 8;
+            let is_silent = || progress.contains(&(minion, self.progress(minion)));
+            let stalled = took >= PING_MAX && one_answered && is_silent();
             let peers = self.peers.read();
             let spared = !known.contains(&minion) && can_spare(&peers, minion, least, now);
             let Some(peer) = peers.get(&minion).filter(|_| spared) else {
@@ -45,9 +55,21 @@ impl Minions {
             if stalled {
                 peer.health.lock().failed(now);
             }
-            if stalled || peer.judge(Signal::Ping, &medians(&peers, minions, Signal::Ping, now)) {
+            let medians = medians(&peers, minions, Signal::Ping, now);
+            if stalled || peer.stays_slow(Signal::Ping, &medians, now) {
                 eject(peer, now);
                 return Some(minion);
+            }
+        }
+        None
+    }
+
+    /// Returns the latency of the first of these minions that answers a ping in time.
+    pub(crate) async fn first_ping(&self, minions: &[MinionId]) -> Option<Duration> {
+        let mut pings: FuturesUnordered<_> = minions.iter().map(|m| self.ping(*m)).collect();
+        while let Some((_, took)) = pings.next().await {
+            if took.is_some_and(|took| took < PING_MAX) {
+                return took;
             }
         }
         None
@@ -65,12 +87,11 @@ impl Minions {
         };
         let began = self.clock.monotonic();
         let answer = async {
-            let link = self
-                .pool
-                .control_of((minion, identity), &addresses)
-                .await
-                .ok()?;
-            link.client.whoami(within(PING_MAX * 2)).await.ok()
+            match self.pool.control_of((minion, identity), &addresses).await {
+                Ok(link) => link.client.whoami(within(PING_MAX * 2)).await.ok(),
+                Err(DialError::TimedOut { .. }) => std::future::pending().await,
+                Err(_) => None,
+            }
         };
         let answer = tokio::time::timeout(PING_MAX, answer).await;
         let now = self.clock.monotonic();
@@ -89,12 +110,18 @@ impl Minions {
 
     /// Pings the ejected minions and readmits those that have recovered. Called periodically.
     pub(crate) async fn visit(&self) {
-        let ejected: Vec<MinionId> = {
-            let peers = self.peers.read();
+        let (ejected, sound): (Vec<MinionId>, _) = {
+            let (peers, now) = (self.peers.read(), self.clock.monotonic());
             let ejected = peers.iter().filter(|(_, p)| p.health.lock().is_ejected());
-            ejected.map(|(minion, _)| *minion).collect()
+            let sound = peers.iter().filter(|(_, p)| p.is_sound(now));
+            let sound = sound.map(|(minion, _)| *minion).min();
+            (ejected.map(|(minion, _)| *minion).collect(), sound)
         };
-        let pings = join_all(ejected.iter().map(|m| self.ping(*m))).await;
+        if ejected.is_empty() {
+            return;
+        }
+        let pings = join_all(ejected.iter().map(|m| self.ping(*m)));
+        let (pings, usual) = join(pings, self.first_ping(sound.as_slice())).await;
         let now = self.clock.monotonic();
         let answered = pings
             .into_iter()
@@ -103,7 +130,7 @@ impl Minions {
             let peers = self.peers.read();
             let back = peers
                 .get(&minion)
-                .is_some_and(|p| p.health.lock().readmit(now));
+                .is_some_and(|p| p.health.lock().readmit(now, usual.unwrap_or_default()));
             if back {
                 tracing::info!(%minion, "minion readmitted to writes: latency is normal again");
             }
@@ -117,7 +144,7 @@ impl Minions {
         let peers = self.peers.read();
         let medians = medians(&peers, &place.replicas, Signal::Sync, now);
         for peer in place.replicas.iter().filter_map(|m| peers.get(m)) {
-            let slow = peer.judge(Signal::Sync, &medians);
+            let slow = peer.stays_slow(Signal::Sync, &medians, now);
             if slow && can_spare(&peers, peer.entry.minion, least, now) {
                 eject(peer, now);
             }

@@ -1,9 +1,9 @@
 //! Replica selection and hedge timing for reads, and the recording of their outcomes.
 
-use super::{Minions, medians};
+use super::{Minions, Peer, medians};
 use crate::link::{
     budget::{Counts, Tally},
-    health::{Signal, State, patience, silence},
+    health::{PATIENCE_MAX, Signal, State, patience, silence},
     order::{Order, Standing, order},
 };
 use dfs_host::loan;
@@ -21,8 +21,15 @@ use std::{path::PathBuf, time::Duration};
 pub(crate) struct Patience {
     /// The delay before hedging, subject to the budget.
     pub(crate) late: Duration,
-    /// The delay before hedging regardless of the budget, if the minion has sent no reply at all.
+    /// The delay before hedging regardless of the budget, if no byte arrives from the minion.
     pub(crate) silent: Duration,
+}
+
+impl Patience {
+    /// Whether a replica has recently served such a read within the longest delay.
+    pub(crate) fn is_measured(self) -> bool {
+        self.late < PATIENCE_MAX
+    }
 }
 
 impl Minions {
@@ -81,14 +88,9 @@ impl Minions {
         let peers = self.peers.read();
         let p95 = |m: &MinionId| peers.get(m)?.health.lock().latencies.p95(now, read);
         let others = place.replicas.iter().filter(|other| **other != minion);
-        let (late, behind) = (
-            patience(p95(&minion), others.filter_map(p95)),
-            self.behind(),
-        );
-        Patience {
-            late: late + behind,
-            silent: silence(late) + behind,
-        }
+        let late = patience(p95(&minion), others.filter_map(p95));
+        let silent = silence(late);
+        Patience { late, silent }
     }
 
     fn may_try(&self) -> bool {
@@ -99,20 +101,30 @@ impl Minions {
         may
     }
 
-    /// Takes one extra read from the budget, if it allows one, and counts it.
-    pub(crate) fn may_ask_more(&self) -> bool {
-        let may = !self.is_congested() && self.budget.lock().take();
-        if may {
-            Counts::count(&self.counts.hedged);
-        }
-        may
+    /// Takes one extra read from the budget, if it allows one, and counts it. Returns its stake.
+    ///
+    /// If no replica is known to be fast, the client's own link may be slow. The read then stakes the
+    /// whole budget, so that only one is wasted.
+    pub(crate) fn may_ask_more(&self, patience: Patience) -> Option<u64> {
+        let stake = match patience.is_measured() {
+            _ if self.is_congested() => None,
+            true => self.budget.lock().take().then_some(0),
+            false => self.budget.lock().stake(),
+        };
+        stake.inspect(|_| Counts::count(&self.counts.hedged))
     }
 
-    /// Whether a minion has sent any reply since `since`.
-    pub(crate) fn has_answered(&self, minion: MinionId, since: Duration) -> bool {
+    /// Records that a hedged read was the first to arrive, and returns its stake to the budget.
+    pub(crate) fn won(&self, stake: u64) {
+        Counts::count(&self.counts.won);
+        self.budget.lock().refund(stake);
+    }
+
+    /// Whether a read from `since` hangs although the link carries little, and the minion answers.
+    pub(crate) fn is_outpaced(&self, minion: MinionId, since: Duration) -> bool {
         let peers = self.peers.read();
-        let peer = peers.get(&minion);
-        peer.is_some_and(|p| p.health.lock().has_answered(since))
+        let has_answered = |peer: &Peer| peer.health.lock().has_answered(since);
+        !self.is_congested() && peers.get(&minion).is_some_and(has_answered)
     }
 
     /// Whether the master misses a minion's heartbeats.

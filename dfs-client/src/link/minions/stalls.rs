@@ -5,12 +5,19 @@
 //! a short timeout, until one acknowledges an append like the one that stalled.
 
 use super::{Minions, Peers, lags::can_spare};
+use crate::link::health::State;
 use dfs_proto::id::MinionId;
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
-/// Timeout of an append. It shrinks along the chain, so that the reply identifies the failed
-/// minion.
+/// The time for a chain to store an append that has arrived, unless appends are slow anyway. It shrinks
+/// along the chain, so that the reply identifies the failed minion.
 const APPEND_MAX: Duration = Duration::from_millis(2500);
+
+/// The longest timeout of slow appends.
+const SLOW_APPEND_MAX: Duration = Duration::from_secs(30);
+
+/// The latency of an append counts half after this time.
+const HALF_LIFE: Duration = Duration::from_secs(5);
 
 /// The shortest timeout on probation.
 const PROBATION_MIN: Duration = Duration::from_millis(500);
@@ -27,7 +34,55 @@ const PROOF_BYTES_MAX: u32 = (64 << 10) + 1;
 /// An ejected minion that runs has answered a ping within this time.
 const PINGED_WITHIN: Duration = Duration::from_secs(3);
 
+/// The recent appends to all chains. Pure: times are arguments.
+#[derive(Debug, Default)]
+pub(super) struct Appends {
+    /// The highest recent latency, and its time.
+    peak: (Duration, Duration),
+    /// The time of the first failure since the last success.
+    failing_since: Option<Duration>,
+    /// The total of acknowledged bytes.
+    bytes: u64,
+}
+
+impl Appends {
+    pub(super) fn are_failing(&self) -> bool {
+        self.failing_since.is_some()
+    }
+
+    fn peak(&self, now: Duration) -> Duration {
+        let (took, at) = self.peak;
+        let halvings = now.saturating_sub(at).div_duration_f64(HALF_LIFE);
+        took.mul_f64(0.5f64.powf(halvings))
+    }
+
+    fn succeeded(&mut self, bytes: u32, took: Duration, now: Duration) {
+        self.peak = (took.max(self.peak(now) * 7 / 8), now);
+        self.failing_since = None;
+        self.bytes += u64::from(bytes);
+    }
+
+    /// Twice the recent latency, so that load is no stall. It also grows while no chain succeeds.
+    fn timeout(&self, now: Duration) -> Duration {
+        let failing = now.saturating_sub(self.failing_since.unwrap_or(now));
+        (self.peak(now) * 2)
+            .max(failing / 4)
+            .clamp(APPEND_MAX, SLOW_APPEND_MAX)
+    }
+}
+
 impl Minions {
+    /// Returns the total bytes of acknowledged appends.
+    pub(crate) fn delivered(&self) -> u64 {
+        self.appends.lock().bytes
+    }
+
+    /// Records that an append has failed.
+    pub(crate) fn append_failed(&self) {
+        let now = self.now();
+        self.appends.lock().failing_since.get_or_insert(now);
+    }
+
     /// Returns the timeout of an append to this chain.
     pub(crate) fn append_timeout(&self, chain: &[MinionId], least: usize) -> Duration {
         let (now, peers) = (self.now(), self.peers.read());
@@ -35,11 +90,13 @@ impl Minions {
             let probation = peers.get(minion).and_then(|p| p.health.lock().probation);
             probation.is_some() && can_spare(&peers, *minion, least, now)
         };
-        if !chain.iter().any(is_tried) {
-            return APPEND_MAX;
+        let is_tried = chain.iter().any(is_tried);
+        let appends = self.appends.lock();
+        let timeout = appends.timeout(now);
+        match is_tried {
+            true => (appends.peak(now) * PROBATION_FACTOR).clamp(PROBATION_MIN, timeout),
+            false => timeout,
         }
-        let usual = *self.append_time.lock();
-        (usual * PROBATION_FACTOR).clamp(PROBATION_MIN, APPEND_MAX)
     }
 
     /// Records that a chain has acknowledged an append of `bytes`.
@@ -52,8 +109,8 @@ impl Minions {
                 health.probation.take_if(|proof| bytes >= *proof);
             }
         }
-        let mut usual = self.append_time.lock();
-        *usual = (*usual * 7 + took) / 8;
+        self.appends.lock().succeeded(bytes, took, self.now());
+        self.moved.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Ejects and returns the culprit of a stalled append, for which the head has `named` a minion.
@@ -86,8 +143,16 @@ impl Minions {
         culprit
     }
 
+    /// Whether a call to the minion has failed recently.
+    pub(crate) fn is_suspect(&self, minion: MinionId) -> bool {
+        let (now, peers) = (self.now(), self.peers.read());
+        let peer = peers.get(&minion);
+        peer.is_none_or(|peer| peer.state(now) == State::Suspect)
+    }
+
     /// Ejects a minion whose sync has timed out, while enough other replicas have synced.
     pub(crate) fn sync_stalled(&self, minion: MinionId, least: usize) {
+        self.failed(minion);
         eject(&self.peers.read(), minion, 0, least, self.now());
     }
 }
@@ -100,5 +165,33 @@ fn eject(peers: &Peers, minion: MinionId, bytes: u32, least: usize, now: Duratio
         if health.eject(now) {
             tracing::info!(%minion, "minion ejected from writes: a request has stalled");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn the_timeout_follows_slow_appends_and_returns() {
+        let mut appends = Appends::default();
+        assert_eq!(appends.timeout(SECOND), APPEND_MAX);
+        appends.succeeded(1, 2 * SECOND, 10 * SECOND);
+        assert_eq!(appends.timeout(10 * SECOND), 4 * SECOND);
+        assert_eq!(appends.timeout(15 * SECOND), APPEND_MAX);
+    }
+
+    #[test]
+    fn the_timeout_grows_until_a_slow_chain_succeeds() {
+        let mut appends = Appends {
+            failing_since: Some(SECOND),
+            ..Appends::default()
+        };
+        assert_eq!(appends.timeout(11 * SECOND), APPEND_MAX);
+        assert_eq!(appends.timeout(41 * SECOND), 10 * SECOND);
+        appends.succeeded(1, SECOND, 41 * SECOND);
+        assert_eq!(appends.timeout(41 * SECOND), APPEND_MAX);
     }
 }

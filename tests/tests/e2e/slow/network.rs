@@ -1,7 +1,7 @@
 //! Tests that a mount behind a slow network stays correct and does not delay other mounts.
 
 use dfs_tests::{
-    cluster::{Cluster, Shape},
+    cluster::{Cluster, Host, Shape},
     long, pattern, shell,
     wait::{self, Stopwatch},
 };
@@ -16,6 +16,46 @@ fn write_unsynced(path: &Path, bytes: u64) -> File {
         file.write_all(&step).expect("is written");
     }
     file
+}
+
+/// The bytes that a machine has sent and received.
+fn traffic(host: &Host) -> u64 {
+    let [program, namespace] = host.runs();
+    let table = shell::ok(&format!("{program} {namespace} cat /proc/net/dev"));
+    let rows = table.lines().filter_map(|row| row.split_once(':'));
+    let rows = rows.filter(|(name, _)| name.trim() != "lo");
+    let numbers = rows.flat_map(|(_, row)| row.split_whitespace().step_by(8));
+    numbers.map(|number| number.parse::<u64>().unwrap()).sum()
+}
+
+mod waiting_as_root {
+    use super::*;
+
+    /// One MiB takes this link longer than any timeout of a call to a minion.
+    #[test]
+    fn a_transfer_on_a_narrow_link_is_sent_once() {
+        let cluster = Cluster::of(Shape {
+            mounts: 2,
+            hosts: true,
+            ..Shape::default()
+        });
+        let ([slow, fast], host, bytes) = (cluster.paths(), cluster.host("mount-1"), 3 << 20);
+        pattern::write(&slow.join("before"), 1, 16 << 20).expect("is written");
+        pattern::write(&fast.join("down"), 2, bytes).expect("is written");
+        host.narrow(2);
+        let before = traffic(host);
+        let file = write_unsynced(&slow.join("up"), bytes);
+        file.sync_all().expect("is synced");
+        pattern::verify(&slow.join("down"), 2, bytes).expect("reads back");
+        let moved = traffic(host) - before;
+        assert!(
+            moved < 2 * bytes * 13 / 10,
+            "{moved} bytes for twice {bytes}"
+        );
+        pattern::verify(&fast.join("up"), 1, bytes).expect("reads back");
+        drop(file);
+        cluster.end();
+    }
 }
 
 mod alone_as_root {
