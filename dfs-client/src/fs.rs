@@ -8,6 +8,7 @@ pub(crate) mod handover;
 mod lifecycle;
 pub(crate) mod locks;
 mod names;
+mod outage;
 mod past;
 pub(crate) mod succession;
 
@@ -51,12 +52,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum entries per readdir request.
 const READDIR_MAX: u32 = 2048;
-
-/// How long statfs(2) waits for the master before using a cached result.
-const STATFS_WAIT: Duration = Duration::from_millis(500);
-
-/// Maximum cached statfs(2) results.
-const SPACES_MAX: usize = 64;
 
 /// Maximum time spent ending the session at the master. Otherwise the session expires.
 const GOODBYE_WAIT: Duration = Duration::from_secs(2);
@@ -129,7 +124,7 @@ impl Dfs {
         tasks::start(&dfs.core, &dfs.table, (session, None), bad);
         // Cache both, so that they work while the master is down.
         dfs.getattr(InodeId::ROOT).await?;
-        dfs.statfs(InodeId::ROOT).await?;
+        dfs.ask_space(InodeId::ROOT).await.transpose()?;
         Ok(dfs)
     }
 
@@ -239,12 +234,6 @@ impl Dfs {
         self.core.attrs.old_attr(inode)
     }
 
-    /// Whether the master replies to a non-blocking request within this time.
-    pub async fn is_heard(&self, within: Duration) -> bool {
-        let asked = self.core.master.statfs_now(InodeId::ROOT, within).await;
-        asked.is_some()
-    }
-
     /// [`Dfs::getattr`], if the cache can serve it.
     pub fn try_getattr(&self, inode: InodeId) -> Option<Attr> {
         let (attr, _) = self.core.attrs.attr(inode, self.now())?;
@@ -257,16 +246,7 @@ impl Dfs {
         if let Some(attr) = self.try_getattr(inode) {
             return Ok(attr);
         }
-        let asked = ask!(self.core.master, "attributes", getattr(inode));
-        // The root falls back to stale attributes, so that `df` and `ls` of a mount never hang.
-        let known = self.core.attrs.old_attr(inode);
-        let answer = match known.filter(|_| inode == InodeId::ROOT) {
-            None => asked.await?,
-            Some(attr) => match timeout(STATFS_WAIT, asked).await {
-                Ok(answer) => answer?,
-                Err(_) => return Ok(attr),
-            },
-        };
+        let answer = ask!(self.core.master, "attributes", getattr(inode)).await?;
         Ok(self.learn(answer.answer, answer.source))
     }
 
@@ -538,27 +518,6 @@ impl Dfs {
     pub async fn readlink(&self, inode: InodeId) -> Result<Bytes, Error> {
         let target = ask!(self.core.master, "the target of a link", readlink(inode));
         Ok(target.await?.answer)
-    }
-
-    /// Returns space and inode counts, limited by the quotas above `inode`. If the master takes
-    /// over 500 ms, returns the last result for the inode, or else for the root.
-    pub async fn statfs(&self, inode: InodeId) -> Result<Space, Error> {
-        let answer = self.core.master.statfs(inode, STATFS_WAIT).await;
-        let mut known = self.space.lock();
-        match answer {
-            Some(Ok(space)) => {
-                if known.len() >= SPACES_MAX {
-                    known.retain(|known, _| *known == InodeId::ROOT);
-                }
-                known.insert(inode, space);
-                Ok(space)
-            }
-            Some(Err(error)) => Err(error.into()),
-            None => {
-                let space = known.get(&inode).or(known.get(&InodeId::ROOT));
-                Ok(space.copied().unwrap_or_default())
-            }
-        }
     }
 
     /// Stops the background tasks and ends the session at the master. Otherwise it expires.

@@ -5,6 +5,7 @@
 
 mod cache;
 mod cache_holder;
+mod call;
 mod error;
 mod file;
 mod fs;
@@ -18,6 +19,7 @@ mod tasks;
 mod write;
 
 pub use cache_holder::{CacheHolder, NoCache};
+pub use call::Call;
 pub use dfs_host::journal::Journal;
 pub use dfs_proto::wire::Keyring;
 pub use error::{Error, HandoverError};

@@ -12,7 +12,7 @@ pub struct Settings {
     pub host: String,
     /// A description for `dfs status`, such as `mount of /home/ann/dfs`.
     pub purpose: String,
-    /// The total time after which an operation fails instead of hanging.
+    /// The total time after which an operation fails, or [`Settings::NO_TIMEOUT`].
     pub operation_timeout: Duration,
     /// The read cache size in bytes, including read-ahead.
     pub cache_bytes: u64,
@@ -20,6 +20,11 @@ pub struct Settings {
     pub dirty_bytes: u64,
     /// The maximum read-ahead per handle, in bytes.
     pub read_ahead_bytes: u64,
+}
+
+impl Settings {
+    /// The operation timeout of a client whose operations wait until they are answered.
+    pub const NO_TIMEOUT: Duration = Duration::from_secs(30 * 365 * 86_400);
 }
 
 impl Default for Settings {

@@ -1,19 +1,19 @@
-//! Runs FUSE requests that cannot be answered inline as tasks with a deadline.
+//! Runs FUSE requests that cannot be answered inline as tasks.
 //!
-//! Only waits for a lock or for space can be interrupted. The caller of any other request cannot even
-//! be killed until the reply arrives. So a request that reaches the operation deadline fails with EIO
-//! and is logged.
+//! A request waits until the cluster answers. It fails earlier only if its caller is being killed, or at
+//! the deadline of a mount with `op-timeout`.
 
 pub(crate) use crate::metrics::Request;
 
 use crate::{
+    caller::{Caller, Interrupts},
+    departures::Departures,
     errno,
     handles::Handles,
     listing::OpenDirectory,
     metrics::{Metrics, Verb},
 };
-use dfs_client::Error;
-use dfs_client::Program;
+use dfs_client::{Call, Error, Program, Settings};
 use dfs_host::{
     board::{Board, Row},
     monitor::Operation,
@@ -23,13 +23,17 @@ use fuser::Errno;
 use futures::FutureExt;
 use std::{
     future::Future,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
-use tokio::{runtime::Handle, time::Instant};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, timeout},
+};
 
 /// A reply that can be an error.
 pub(crate) trait Refuse: Send + 'static {
@@ -65,13 +69,15 @@ refuse!(
     ReplyXattr
 );
 
-/// Answers requests in tasks, by a deadline.
+/// Answers requests in tasks.
 #[derive(Debug, Clone)]
 pub(crate) struct Answers {
     runtime: Handle,
     pub(crate) deadline: Duration,
-    /// The number of tasks with a deadline.
+    /// The number of tasks that a handover waits for.
     tasks: Arc<AtomicUsize>,
+    pub(crate) interrupts: Interrupts,
+    pub(crate) departures: Arc<Departures>,
     /// The pending requests.
     pub(crate) board: Arc<Board<Request>>,
     /// The counters of finished requests.
@@ -87,6 +93,8 @@ impl Answers {
             runtime,
             deadline,
             tasks: Arc::default(),
+            interrupts: Interrupts::default(),
+            departures: Arc::default(),
             board,
             metrics: Arc::default(),
             directories: Arc::new(Handles::new()),
@@ -126,45 +134,100 @@ impl Answers {
         T: Send + 'static,
         W: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let deadline = self.deadline;
-        let (metrics, since) = (self.metrics.clone(), Instant::now());
-        let mut work = Box::pin(work);
-        if is_often_local(request.verb) {
+        let (since, call) = (Instant::now(), Call::default());
+        let mut work = Box::pin(call.clone().scope(work));
+        let is_delayed = self.departures.delays(request.verb);
+        if is_often_local(request.verb) && !is_delayed {
             // A task would cost two thread wake-ups, which is more than the work itself.
             let _runtime = self.runtime.enter();
             if let Some(outcome) = (&mut work).now_or_never() {
-                metrics.record(request, since.elapsed());
-                return match outcome {
-                    Ok(value) => done(reply, value),
-                    Err(error) => {
-                        let error = as_if_local(&self.directories, request, error);
-                        refuse(&metrics, request, reply, &error);
-                    }
-                };
+                return self.reply((request, since), reply, outcome, done);
             }
         }
-        let (row, tasks) = (self.unanswered(request), self.tasks.clone());
-        let directories = self.directories.clone();
-        tasks.fetch_add(1, Ordering::Relaxed);
-        self.runtime.spawn(Program::carry(async move { let outcome = tokio::time::timeout(deadline, &mut work).await;
-            metrics.record(request, since.elapsed());
-            match outcome {
-                Ok(Ok(value)) => done(reply, value),
-                Ok(Err(error)) => {
-                    let error = as_if_local(&directories, request, error);
-                    refuse(&metrics, request, reply, &error);
+        let (answers, caller) = (self.clone(), self.interrupts.current());
+        let (row, busy) = (self.unanswered(request), Busy::of(&self.tasks));
+        self.runtime.spawn(Program::carry(async move {
+            // The writeback of a mapping has no caller, and a recall may be waiting for it.
+            let is_delayed = is_delayed && caller.is_some();
+            let mut work = pin!(async {
+                if is_delayed {
+                    answers.departures.settled().await;
+                    if request.verb == Verb::Open {
+                        // The name may lead to another file now. The kernel resolves it again.
+                        return Err(FsError::Stale(request.inode).into());
+                    }
                 }
-                Err(_) => {
-                    let (verb, inode) = (request.verb.name(), request.inode);
-                    tracing::warn!(%inode, "{verb} timed out after {deadline:?}: the cluster did not answer");
-                    metrics.io_error(request);
-                    reply.refuse(Errno::EIO);
-                    drop(row);
-                    // Let the operation finish. The client enforces its own deadlines.
-                    let _ = work.await;
-                }
+                work.await
+            });
+            let errno = tokio::select! {
+                biased;
+                outcome = &mut work => return answers.reply((request, since), reply, outcome, done),
+                errno = answers.departure(request, caller) => errno,
+            };
+            answers.metrics.record(request, since.elapsed());
+            let refuse = move || {
+                reply.refuse(errno);
+                drop((row, done));
+                busy
+            };
+            let departures = &answers.departures;
+            departures.finish((request, &call), refuse, work).await;
+        }));
+    }
+
+    fn reply<R: Refuse, T>(
+        &self,
+        (request, since): (Request, Instant),
+        reply: R,
+        outcome: Result<T, Error>,
+        done: impl FnOnce(R, T),
+    ) {
+        self.metrics.record(request, since.elapsed());
+        match outcome {
+            Ok(value) => done(reply, value),
+            Err(error) => {
+                let error = as_if_local(&self.directories, request, error);
+                refuse(&self.metrics, request, reply, &error);
             }
-            tasks.fetch_sub(1, Ordering::Release); }));
+        }
+    }
+
+    /// Returns the errno of a request whose caller stops waiting.
+    async fn departure(&self, request: Request, caller: Option<Caller>) -> Errno {
+        let ending = async {
+            match &caller {
+                Some(caller) => caller.ending().await,
+                None => std::future::pending().await,
+            }
+        };
+        let (deadline, verb, inode) = (self.deadline, request.verb.name(), request.inode);
+        let is_killed = match deadline < Settings::NO_TIMEOUT {
+            true => timeout(deadline, ending).await.is_ok(),
+            false => ending.map(|()| true).await,
+        };
+        if is_killed {
+            tracing::debug!(%inode, "{verb}: its caller is ending");
+            return Errno::EINTR;
+        }
+        tracing::warn!(%inode, "{verb} timed out after {deadline:?}: the cluster did not answer");
+        self.metrics.io_error(request);
+        Errno::EIO
+    }
+}
+
+/// Counts a task until it is dropped.
+struct Busy(Arc<AtomicUsize>);
+
+impl Busy {
+    fn of(tasks: &Arc<AtomicUsize>) -> Busy {
+        tasks.fetch_add(1, Ordering::Relaxed);
+        Busy(tasks.clone())
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Release);
     }
 }
 

@@ -7,6 +7,8 @@ mod accesses;
 mod adapter;
 mod answer;
 mod attr;
+mod caller;
+mod departures;
 mod errno;
 mod forget;
 mod handles;

@@ -13,7 +13,6 @@ use crate::{
         self, AFTER_DOT, AFTER_DOTS, BareReply, Callers, Listed, Names, OpenDirectory, Window,
     },
     metrics::Verb,
-    root::Root,
 };
 use dfs_client::{CacheGrant, Dfs, Kept};
 use dfs_host::clock::Clock;
@@ -73,7 +72,6 @@ impl Page for BareReply {
 #[derive(Clone)]
 pub(crate) struct Reader {
     pub(crate) dfs: Dfs,
-    pub(crate) root: Arc<Root>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) invalidator: Invalidator,
     pub(crate) references: Arc<References>,
@@ -157,7 +155,7 @@ impl Reader {
             }
         };
         let before = version(&self.dfs.cache_grant(), inode);
-        let listing = self.root.readdir(&self.dfs, inode, after, limit, attrs);
+        let listing = self.dfs.readdir(inode, after, limit, attrs);
         let (listing, parent) = tokio::try_join!(listing, parent)?;
         let now = self.clock.monotonic();
         let unchanged = before.filter(|_| before == version(&self.dfs.cache_grant(), inode));

@@ -47,9 +47,9 @@ pub struct Settings {
     #[arg(long, hide = true)]
     pub tethered: bool,
 
-    /// Time to wait for the cluster before an operation fails
-    #[arg(long, default_value = "75s", value_parser = parse_period)]
-    pub op_timeout: Duration,
+    /// Time after which an operation fails with EIO [default: it waits until the cluster answers]
+    #[arg(long, value_parser = parse_period)]
+    pub op_timeout: Option<Duration>,
 
     /// Time allowed for flushing dirty data at shutdown
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
@@ -122,6 +122,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The time for which an operation waits.
+    pub(crate) fn deadline(&self) -> Duration {
+        self.op_timeout.unwrap_or(dfs_client::Settings::NO_TIMEOUT)
+    }
+
     /// Problems that the parsers of single values do not detect.
     pub fn review(&self) -> Vec<Finding> {
         let mut findings = Vec::new();

@@ -202,6 +202,7 @@ const LAYERS: &[(&str, Layers)] = &[
                 0,
                 &[
                     "cache_holder",
+                    "call",
                     "config",
                     "settings",
                     "metrics",
@@ -226,7 +227,7 @@ const LAYERS: &[(&str, Layers)] = &[
             (
                 1,
                 &[
-                    "answer", "handles", "handoff", "listing", "forget", "metrics", "removers",
+                    "answer", "caller", "departures", "handles", "handoff", "listing", "forget", "metrics", "removers",
                     "root",
                 ],
             ),
@@ -240,8 +241,11 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "dfs-cli",
         &[
-            (0, &["args", "failure", "network", "obstacle", "text"]),
-            (1, &["keyring", "mounts"]),
+            (
+                0,
+                &["args", "deadline", "failure", "network", "obstacle", "text"],
+            ),
+            (1, &["keyring", "listing", "mounts"]),
             (2, &["place", "launch"]),
             (3, &["admin"]),
             (4, &["status", "top", "files", "history", "local", "trust"]),

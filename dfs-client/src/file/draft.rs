@@ -6,6 +6,7 @@
 use super::predict;
 use crate::program::Program;
 use crate::{
+    call::Call,
     error::Error,
     file::core::Core,
     link::{Reply, Session, Source},
@@ -55,7 +56,7 @@ pub(crate) fn attempt<T>(
     let now = core.now();
     // Tickets run short behind a change that waits for another session, and a batch must get one.
     let has_room = !window.queue.is_full(now) && session.tickets.has_room();
-    if !has_room || !core.master.expects_delivery(&session, now) {
+    if !has_room || !core.master.expects_delivery(&session, now) || Call::is_withdrawn() {
         return None;
     }
     let time = core.master.now();

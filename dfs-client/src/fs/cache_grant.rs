@@ -18,10 +18,6 @@ use dfs_proto::{
 use parking_lot::RwLockReadGuard;
 use std::time::Duration;
 
-/// How long stale root attributes may be cached while the master is unreachable. Otherwise every
-/// request would wait.
-const ROOT_IN_SILENCE: Duration = Duration::from_millis(700);
-
 /// A lookup result with its cache lifetimes. Zero forbids caching.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Kept {
@@ -101,14 +97,7 @@ impl CacheGrant<'_> {
     /// Returns the leased attributes, or else `answered`, with their cache lifetime.
     pub fn attr_or(&self, answered: Attr) -> (Attr, Duration) {
         let known = self.attr(answered.inode);
-        known.unwrap_or_else(|| {
-            let silent = self.dfs.core.master.lease.left(self.now).is_zero();
-            let left = match silent && answered.inode == InodeId::ROOT {
-                true => ROOT_IN_SILENCE,
-                false => Duration::ZERO,
-            };
-            (answered, left)
-        })
+        known.unwrap_or((answered, Duration::ZERO))
     }
 
     /// Whether the absence of this access-control list may be cached.

@@ -422,6 +422,10 @@ impl OpenFile {
         }
     }
 
+    pub(super) fn is_released(&self) -> bool {
+        self.released.load(Ordering::Acquire)
+    }
+
     /// Releases the handle, as dropping it does. Never waits: write-back continues. The close may
     /// reach the master some 30 s later, because a leased file is held for reopening.
     pub fn release(&self) {

@@ -87,6 +87,10 @@ impl OpenFile {
         }
         self.send_dirty().await;
         let (attr, source) = self.file.lock(self.number(), wish).await?;
+        if self.is_released() {
+            self.file.unlock_late(wish.owner, self.number());
+            return Err(Error::Interrupted);
+        }
         if wish.kind == LockKind::Exclusive && self.file.locks.count_granted() {
             self.file.claim_soon();
         }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::metrics::Verb;
 use bytes::Bytes;
-use dfs_proto::{attr::AclKind, change::XattrMode};
+use dfs_proto::{attr::AclKind, change::XattrMode, id::InodeId};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
 
 impl Adapter {
@@ -34,6 +34,7 @@ impl Adapter {
             Bytes::copy_from_slice(value),
         );
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
+        let root = self.root.clone();
         let work = async move {
             let known = dfs.getattr(asked.inode).await?;
             let clear_sgid = kind == AclKind::Access && caller.acl_clears_set_group(&known, &value);
@@ -42,7 +43,10 @@ impl Adapter {
             // The kernel invalidates the mode on this reply, but could still apply an older reply
             // in flight. An explicit invalidation prevents that.
             invalidator.attributes(asked.inode);
-            Ok(())
+            match asked.inode {
+                InodeId::ROOT => root.learn_extended().await,
+                _ => Ok(()),
+            }
         };
         self.answers.later(asked, reply, work, done);
     }
@@ -64,8 +68,7 @@ impl Adapter {
         }
         drop(cache_grant);
         let (dfs, root) = (self.dfs.clone(), self.root.clone());
-        let work = async move { root.acl(&dfs, inode, kind).await };
-        let (dfs, root) = (self.dfs.clone(), self.root.clone());
+        let work = async move { root.acl(inode, kind).await };
         let invalidator = self.invalidator.clone();
         self.answers.later(asked, reply, work, move |reply, found| {
             let cache_grant = dfs.cache_grant();
@@ -74,8 +77,7 @@ impl Adapter {
                 None => cache_grant.has_no_acl(inode, kind),
             };
             let _nothing_is_recalled = cacheable.then_some(cache_grant);
-            // During an outage the root's ACL expires with its attributes, in less than a second.
-            if !cacheable && !root.is_silent(inode) {
+            if !cacheable {
                 invalidator.attributes(inode);
             }
             match found {

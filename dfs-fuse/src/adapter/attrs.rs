@@ -28,8 +28,8 @@ impl Adapter {
         let Some(reply) = self.replier.try_attributes(reply, asked.inode) else {
             return self.answers.metrics.hit(asked);
         };
-        let (dfs, root) = (self.dfs.clone(), self.root.clone());
-        let work = async move { root.getattr(&dfs, asked.inode).await };
+        let root = self.root.clone();
+        let work = async move { root.getattr(asked.inode).await };
         let replier = self.replier.clone();
         self.answers.later(asked, reply, work, move |reply, attr| {
             replier.looked_up(reply, attr);

@@ -5,7 +5,7 @@ use super::{
     shared::{Adapter, HeldFile, asked, done},
 };
 use crate::{
-    attr,
+    attr, caller,
     forget::{Asks, BufferedWrite, Invalidator},
     metrics::Verb,
 };
@@ -328,6 +328,7 @@ impl Adapter {
             reply.written(len);
         };
         if write.from_cache {
+            caller::enter(None);
             let data = Bytes::copy_from_slice(data);
             let work = async move { held.file.write_back(offset, &data, kill).await };
             return self.answers.later(asked, reply, work, wrote);
@@ -356,7 +357,7 @@ impl Adapter {
         // The kernel sends no setattr before a direct write.
         let outsider = (kill && direct).then(|| self.outsider(request, write.inode));
         let outsider = outsider.flatten();
-        if !sync && outsider.is_none() {
+        if !sync && outsider.is_none() && !self.answers.departures.delays(asked.verb) {
             match held.file.try_write(place, data, kill) {
                 Some(Ok(at)) if written.is_in_cache(at) => {
                     self.answers.metrics.data_hit(asked, u64::from(len));
@@ -377,7 +378,7 @@ impl Adapter {
         let thread = request.pid();
         let work = async move {
             clear_set_group(outsider).await?;
-            let gives_up = || super::interrupts::is_ending(thread);
+            let gives_up = || caller::is_asked_to_end(thread);
             let at = held.file.write_unless(place, &data, kill, gives_up).await?;
             if !written.is_in_cache(at) {
                 written.invalidate(at).await;

@@ -494,7 +494,7 @@ impl Filesystem for Adapter {
     }
 
     fn interrupt(&self, _: &Request, request: RequestId) -> Result<(), Errno> {
-        self.interrupts.interrupt(request);
+        self.answers.interrupts.interrupt(request);
         Ok(())
     }
 

@@ -2,12 +2,10 @@
 //!
 //! A flock(2) lock is a lock of [`FLOCK_RANGE`] with an owner of its own.
 
-use super::{
-    interrupts::Interruptible,
-    shared::{Adapter, HeldFile, asked, done},
-};
+use super::shared::{Adapter, HeldFile, asked, done};
 use crate::{
     answer::{self, Request as Asked},
+    caller::Caller,
     forget::Invalidator,
     metrics::Verb,
     record::Record,
@@ -18,7 +16,7 @@ use dfs_proto::{
     session::{FLOCK_RANGE, LOCK_END_MAX, LockHeld, LockKind, LockWish},
 };
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, RequestId};
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 /// A decoded lock request.
@@ -158,7 +156,7 @@ impl Adapter {
             };
             return self.answers.later(asked, reply, work, done);
         };
-        let caller = self.interrupts.register(request);
+        let caller = self.answers.interrupts.register(request);
         let row = self.answers.unanswered(asked);
         let metrics = self.answers.metrics.clone();
         metrics.untimed(asked);
@@ -170,8 +168,18 @@ impl Adapter {
             wish,
         });
         self.answers.spawn_unbounded(async move {
-            let _row = row;
-            match lock_or_wait(&held.file, wish, &caller, &attempts).await {
+            let mut locking = pin!(lock_or_wait(&held.file, wish, &caller, &attempts));
+            let outcome = tokio::select! {
+                biased;
+                outcome = &mut locking => outcome,
+                () = caller.ending() => {
+                    reply.error(Errno::EINTR);
+                    drop((row, record));
+                    // The client releases a lock that arrives after its handle was closed.
+                    return drop(locking.await);
+                }
+            };
+            match outcome {
                 Ok(Some((locked, _attempt))) => {
                     invalidate(asked, invalidator, locked).await;
                     reply.ok();
@@ -188,7 +196,7 @@ impl Adapter {
 async fn lock_or_wait<'a>(
     file: &OpenFile,
     wish: LockWish,
-    caller: &Interruptible,
+    caller: &Caller,
     attempts: &'a RwLock<()>,
 ) -> Result<Option<(Locked, RwLockReadGuard<'a, ()>)>, Error> {
     let mut waits = file.expects_conflict(&wish);

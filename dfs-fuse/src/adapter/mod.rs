@@ -9,7 +9,6 @@ mod connection;
 mod ends;
 mod files;
 mod filesystem;
-mod interrupts;
 mod locks;
 mod names;
 mod ranges;

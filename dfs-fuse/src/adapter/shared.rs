@@ -1,6 +1,5 @@
 //! The adapter's state, its FUSE connection parameters, and common argument and reply conversions.
 
-use super::interrupts::Interrupts;
 use crate::forget::Proof;
 use crate::{
     accesses::Counted,
@@ -81,7 +80,6 @@ pub(crate) struct Adapter {
     pub(super) directories: Arc<Handles<OpenDirectory>>,
     pub(super) replier: Replier,
     pub(crate) past: Arc<Past>,
-    pub(super) interrupts: Interrupts,
     pub(super) removers: Arc<Removers>,
     pub(super) invalidator: Invalidator,
     /// The descriptor of all requests, unless each thread has its own.
@@ -140,10 +138,8 @@ impl Adapter {
         invalidator: Invalidator,
         (counted, view): (Counted, View),
     ) -> Adapter {
-        let root = Arc::new(root);
         let reader = Reader {
             dfs: dfs.clone(),
-            root: root.clone(),
             clock,
             invalidator: invalidator.clone(),
             listed: Arc::default(),
@@ -169,10 +165,9 @@ impl Adapter {
             answers,
             handoff,
             reader,
-            root,
+            root: Arc::new(root),
             files: Arc::new(Handles::new()),
             replier,
-            interrupts: Interrupts::default(),
             removers: Arc::default(),
             invalidator,
             device: None,
@@ -212,6 +207,7 @@ impl Adapter {
 
     /// Records the caller, and how far the kernel's requests have been read.
     pub(super) fn note(&self, request: &Request) {
+        crate::caller::enter(Some(request.request_id()));
         let user = request.uid().zip(request.gid());
         Program::enter(user.map(|(uid, gid)| Program {
             id: request.pid(),

@@ -60,8 +60,8 @@ impl Adapter {
             });
         }
         let name = Bytes::copy_from_slice(name.as_bytes());
-        let (dfs, root) = (self.dfs.clone(), self.root.clone());
-        let work = async move { root.getxattr(&dfs, asked.inode, name).await };
+        let root = self.root.clone();
+        let work = async move { root.getxattr(asked.inode, name).await };
         self.answers.later(asked, reply, work, move |reply, value| {
             sized(reply, &value, size)
         });
@@ -97,8 +97,8 @@ impl Adapter {
             self.answers.metrics.hit(asked);
             return sized(reply, &[], size);
         }
-        let (dfs, root) = (self.dfs.clone(), self.root.clone());
-        let work = async move { root.listxattr(&dfs, asked.inode).await };
+        let root = self.root.clone();
+        let work = async move { root.listxattr(asked.inode).await };
         let privileged = request.uid() == Some(0);
         self.answers.later(asked, reply, work, move |reply, names| {
             let visible = names

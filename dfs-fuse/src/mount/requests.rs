@@ -56,7 +56,7 @@ pub(super) async fn record_progress(journal: Journal, answers: Answers) {
         samples.truncate(SAMPLES_MAX);
         samples.push_back((Instant::now(), cursor(&journal)));
         let pending = answers.board.read(usize::MAX).into_iter();
-        // Only a lock request with a deadline leaves the answers busy.
+        // Only a lock request that awaits no unlock leaves the answers busy.
         let mut timed = pending.filter(|(age, request)| {
             request.verb != Verb::Lock || !answers.is_idle() && *age < answers.deadline
         });

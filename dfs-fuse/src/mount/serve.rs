@@ -130,7 +130,8 @@ impl Parts {
         } = process;
         let board = Board::new(clock.clone());
         let handoff = Handoff::new(settings.threads, clock.clone(), board.clone());
-        let answers = Answers::new(Handle::current(), settings.op_timeout, board);
+        let answers = Answers::new(Handle::current(), settings.deadline(), board);
+        answers.departures.attach(dfs.clone());
         let mut adapter = Adapter::new(
             dfs.clone(),
             answers.clone(),
@@ -149,9 +150,10 @@ impl Parts {
                 handoff,
                 files,
                 lock_attempts,
-                tasks: vec![AbortOnDropHandle::new(tokio::spawn(
-                    adapter.past.clone().run(),
-                ))],
+                tasks: vec![
+                    AbortOnDropHandle::new(tokio::spawn(adapter.past.clone().run())),
+                    AbortOnDropHandle::new(tokio::spawn(adapter.root.clone().follow())),
+                ],
             },
             adapter,
         )
@@ -255,7 +257,7 @@ pub(super) fn client_settings(settings: &Settings, dir: &Path) -> dfs_client::Se
             true => "a mount of `dfs offsite`".to_owned(),
             false => format!("{PURPOSE}{}", dir.display()),
         },
-        operation_timeout: settings.op_timeout.saturating_sub(CLIENT_TIMEOUT_MARGIN),
+        operation_timeout: settings.deadline().saturating_sub(CLIENT_TIMEOUT_MARGIN),
         cache_bytes: settings.cache_bytes,
         dirty_bytes: settings.dirty_bytes,
         ..dfs_client::Settings::default()

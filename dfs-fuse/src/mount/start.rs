@@ -25,10 +25,10 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Deadline of the connection attempt that explains a failed start.
-const DIAGNOSIS: Duration = Duration::from_secs(1);
+/// A master that welcomes the mount gets so many further times `--wait` to open its session.
+const WELCOMED_WAITS: u32 = 3;
 
 /// Interval between checks for an unmount while the master is late. No request announces one.
 const COVER_POLL: Duration = Duration::from_millis(200);
@@ -53,7 +53,14 @@ pub(super) async fn mount(
         return Ok(None);
     };
     process.configure(&dfs, &options, &dir).await;
-    let (mut parts, adapter) = Parts::new(process, &dfs, Root::learn(&dfs).await?, &options);
+    let learning = async {
+        let root = Root::learn(&dfs).await?;
+        root.learn_extended().await.map(|()| root)
+    };
+    let Some(root) = process.shutdown.run_until_cancelled(learning).await else {
+        return Ok(None);
+    };
+    let (mut parts, adapter) = Parts::new(process, &dfs, root?, &options);
     parts
         .tasks
         .extend(endpoint.map(|endpoint| monitor::serve(endpoint, &dfs, &parts.answers)));
@@ -210,7 +217,8 @@ async fn connect(
             new_journal(settings),
         );
         let connected = tokio::select! {
-            connected = timeout(left, connecting) => connected,
+            connected = connecting => Ok(connected),
+            why = await_welcome(&settings.master, &keyring, left) => Err(why),
             () = shutdown.cancelled() => return Ok(None),
         };
         match connected {
@@ -220,7 +228,7 @@ async fn connect(
                 return Err(MountError::Refused(why));
             }
             Ok(Err(error)) => last_error = Some(error.to_string()),
-            Err(_) => last_error = diagnose(&settings.master, &keyring).await.or(last_error),
+            Err(why) => last_error = why.or(last_error),
         }
         let (master, waited) = (settings.master.join(", "), settings.wait);
         let why = last_error.clone().unwrap_or_else(|| "no answer".to_owned());
@@ -240,18 +248,27 @@ async fn connect(
     }
 }
 
-/// Dials each master once and returns the errors. A cancelled client does not report its own.
-async fn diagnose(masters: &[String], keyring: &Keyring) -> Option<String> {
+/// Returns after `wait`, with the errors of a dial to each master: a cancelled client does not report its
+/// own. Returns later if a master welcomes the mount, because a distant one needs many round trips.
+async fn await_welcome(masters: &[String], keyring: &Keyring, wait: Duration) -> Option<String> {
+    let until = Instant::now() + wait;
+    sleep(wait / 2).await;
     let greeting = Greeting {
         service: ServiceKind::Master,
         filesystem: None,
     };
     let attempts = masters.iter().map(|master| async {
-        let dialed = dial_as(keyring, &master.parse().ok()?, &greeting, DIAGNOSIS).await;
+        let dialed = dial_as(keyring, &master.parse().ok()?, &greeting, wait / 2).await;
         Some(dialed.err()?.to_string())
     });
     let errors = futures::future::join_all(attempts).await;
     let errors: Vec<String> = errors.into_iter().flatten().collect();
+    let further = if errors.len() < masters.len() {
+        WELCOMED_WAITS
+    } else {
+        0
+    };
+    sleep_until(until + wait * further).await;
     (!errors.is_empty()).then(|| errors.join("; "))
 }
 

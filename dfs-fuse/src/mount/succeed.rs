@@ -17,6 +17,7 @@ use crate::{
 };
 use dfs_client::{Dfs, HandoverError, Journal, Resumed, Successor};
 use dfs_host::{settings::Pinned, version};
+use dfs_proto::id::InodeId;
 use fuser::{Session, SessionACL};
 use std::{
     fs::{self, File},
@@ -132,14 +133,14 @@ impl<'a> Heir<'a> {
         let resumption = summarize(&resumed);
         let (dfs, options) = (resumed.dfs, options::of(settings)?);
         let (mut parts, mut adapter) =
-            Parts::new(process, &dfs, Root::inherit(&dfs).await?, &options);
+            Parts::new(process, &dfs, Root::learn(&dfs).await?, &options);
         (adapter.terms, adapter.device) = (terms, Some(Arc::new(device.try_clone()?)));
         adapter.inherit(resumed.handles, &records);
         inherit_past(&adapter.past);
         let rest = complete(
             settings.clone(),
             dfs.clone(),
-            (adapter.root.clone(), parts.answers.clone()),
+            parts.answers.clone(),
             predecessor,
         );
 
@@ -206,12 +207,7 @@ fn summarize(resumed: &Resumed) -> Resumption {
 }
 
 /// Does the part of a start for which programs need not wait, and serves the metrics.
-async fn complete(
-    settings: Settings,
-    dfs: Dfs,
-    (root, answers): (Arc<Root>, Answers),
-    predecessor: Option<i32>,
-) {
+async fn complete(settings: Settings, dfs: Dfs, answers: Answers, predecessor: Option<i32>) {
     let monitor = async {
         let threads = |pid| fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         let exited = async {
@@ -226,6 +222,6 @@ async fn complete(
             Err(error) => tracing::warn!("the mount serves no metrics: {error}"),
         }
     };
-    // Later requests fetch the root's state again.
-    let _ = tokio::join!(root.complete(&dfs), monitor);
+    // This result serves in an outage. After an error, the next request fetches it.
+    let _ = tokio::join!(dfs.statfs(InodeId::ROOT), monitor);
 }

@@ -1,6 +1,7 @@
 //! Acquires the write lease, which lets a client buffer writes until it commits them.
 
 use crate::{
+    call::Call,
     error::Error,
     file::File,
     link::{Reply, Source, ask},
@@ -59,18 +60,19 @@ impl File {
         let mut errors = self.error_count();
         let mut may = self.may_write();
         loop {
-            // Reserve before claiming, so that each lease serves a write before its recall.
+            // Wait for room before claiming, so that each lease serves a write before its recall.
             self.core.room(len).await?;
-            let claimed = match may {
-                true => None,
-                false => match self.claim(until).await {
-                    Ok(owed) => Some(owed),
-                    Err(error) => {
-                        self.core.give_back(u64::from(len));
-                        return Err(error);
-                    }
-                },
-            };
+            let mut claimed = None;
+            if !may {
+                // The wait for another client must not take the room of other files.
+                self.core.give_back(u64::from(len));
+                claimed = Some(self.claim(until).await?);
+                self.core.dirty.overdraw(len);
+            }
+            if Call::is_withdrawn() {
+                self.core.give_back(u64::from(len));
+                return Err(Error::Interrupted);
+            }
             // After the claim: the write lease names the file's quota, which a rename may have changed.
             charge = charge
                 .filter(|charge| self.is_in_scope(charge))

@@ -8,6 +8,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 /// The first and the longest pause while the master waits for space to come back.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
 
+/// The longest that a write waits for space to come back, from the master's first refusal.
+const RETURN_WAIT: Duration = Duration::from_secs(60);
+
 /// The longest that pages of a mapping wait for a grant. A lease recall may be waiting for them.
 const MAPPED_WAIT: Duration = Duration::from_millis(200);
 /// Fewer contiguous pages do not wait for space that may come back.
@@ -40,7 +43,7 @@ impl File {
         (until, gives_up): (Instant, &(dyn Fn() -> bool + Sync)),
     ) -> Result<(Charge, bool), Error> {
         self.check_lost()?;
-        let last_retry = until - self.core.settings.operation_timeout / 5;
+        let mut last_retry = until - self.core.settings.operation_timeout / 5;
         let mut pause = BACKOFF.0;
         loop {
             let asked = timeout_at(until, self.ask_space(offset, len)).await;
@@ -51,6 +54,7 @@ impl File {
                 Err(_) if gives_up() => return Err(Error::Interrupted),
                 Err(_) => sleep(pause).await,
             }
+            last_retry = last_retry.min(Instant::now() + RETURN_WAIT);
             pause = (pause * 2).min(BACKOFF.1);
         }
     }

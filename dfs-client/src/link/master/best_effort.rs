@@ -12,21 +12,8 @@ use dfs_proto::{
 use std::time::Duration;
 
 impl Master {
-    /// Requests statfs after the deferred changes, without a session or retries.
+    /// Requests statfs ahead of the deferred changes, without a session or retries.
     pub(crate) async fn statfs(
-        &self,
-        inode: InodeId,
-        timeout: Duration,
-    ) -> Option<Result<Space, FsError>> {
-        let ask = async {
-            self.drain_current().await.ok()?;
-            self.statfs_now(inode, timeout).await
-        };
-        tokio::time::timeout(timeout, ask).await.ok()?
-    }
-
-    /// Like [`Master::statfs`], ahead of the deferred changes.
-    pub(crate) async fn statfs_now(
         &self,
         inode: InodeId,
         timeout: Duration,

@@ -18,6 +18,9 @@ use tokio::time::sleep;
 /// Interval between checks for a session that has not yet announced its short leases.
 const SHORTEN_INTERVAL: Duration = Duration::from_millis(250);
 
+/// A lost packet on a distant link delays a renewal for this long beyond the lease.
+const LATE_RENEWAL: Duration = Duration::from_secs(2);
+
 impl Master {
     pub(crate) fn masters(&self) -> &Masters {
         &self.masters
@@ -28,6 +31,16 @@ impl Master {
         self.lease.ends_by(self.clock.monotonic())
             && !self.masters.are_several()
             && self.keyring().principal().is_some()
+    }
+
+    /// Whether the lease has expired, and the last call has failed or no renewal has followed.
+    pub(crate) fn is_silent(&self) -> bool {
+        let late = match self.is_linked.load(Ordering::Relaxed) {
+            true => LATE_RENEWAL,
+            false => Duration::ZERO,
+        };
+        self.lease
+            .ends_by(self.clock.monotonic().saturating_sub(late))
     }
 
     /// Connects to the leader, or to its successor if one is announced meanwhile.

@@ -20,6 +20,9 @@ use std::{process::Stdio, time::Duration};
 /// A child's time beyond its own deadline.
 const MARGIN: Duration = Duration::from_secs(15);
 
+/// The time for a successor to serve, after which the earlier program continues.
+const START_MAX: Duration = Duration::from_secs(75);
+
 const CRASHED: &str = "its process has crashed or does not answer; see `dfs mounts`";
 
 impl Supervisor {
@@ -82,7 +85,7 @@ impl Supervisor {
         successor.channel.say(&Order::Go);
         self.child = successor;
         let Some((Said::Serving(resumption), _)) =
-            self.child.next(self.settings.op_timeout + MARGIN)
+            self.child.next(self.settings.op_timeout.unwrap_or(START_MAX) + MARGIN)
         else {
             // This counts as a crash, after which the supervisor's own program continues.
             self.child.end();

@@ -1,4 +1,4 @@
-//! Tests that the short timeouts of a mount's root do not mistake a distant master for an outage.
+//! Tests that a listing of a mount's root waits for a distant master.
 
 use super::distance::distant_mount;
 use dfs_tests::{cluster::Cluster, logs};
@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-/// Longer than the 100 ms that a mount gives the master during an outage.
 const LATENCY: Duration = Duration::from_millis(120);
 
 mod alone {
