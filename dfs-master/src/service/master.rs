@@ -91,6 +91,7 @@ impl Master for MasterService {
     ) -> Result<Events, FsError> {
         let leader = &self.leader;
         let ended = || FsError::SessionEnded(session);
+        let round_trip = leader.sessions.table.lock().silence(session, leader.now());
         self.renew(session)?;
         if let Some(report) = activity {
             (leader.repair.cold.lock().pace).note_mount(&report, leader.now());
@@ -127,6 +128,8 @@ impl Master for MasterService {
             (false, true) => leader.timing().shortened().poll(),
             (false, false) => leader.timing().poll(),
         };
+        // A lease must outlast two polls, so those of a distant session return sooner.
+        let hang = hang.saturating_sub(round_trip.unwrap_or_default());
         let _ = tokio::time::timeout(hang, news.wait_for(|last| *last > after)).await;
         self.renew(session)?;
         leader.sessions.check_lapse(session)?;
