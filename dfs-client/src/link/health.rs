@@ -55,6 +55,8 @@ pub(crate) struct Health {
     pub(crate) probation: Option<u32>,
     /// The minion that this one has named for a stall, if no append has succeeded since.
     pub(crate) accused: Option<MinionId>,
+    /// The time at which an append or sync last failed through this minion.
+    pub(crate) blamed_at: Duration,
     pub(crate) latencies: Latencies,
 }
 

@@ -297,7 +297,9 @@ impl Minions {
     pub(crate) fn failed(&self, minion: MinionId) {
         let now = self.clock.monotonic();
         if let Some(peer) = self.peers.read().get(&minion) {
-            peer.health.lock().failed(now);
+            let mut health = peer.health.lock();
+            health.failed(now);
+            health.blamed_at = now;
         }
     }
 

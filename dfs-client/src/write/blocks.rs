@@ -379,12 +379,12 @@ impl Blocks {
     ) -> Result<Arc<OpenBlock>, Error> {
         let (mut wait, mut row) = (Duration::from_millis(50), None);
         loop {
-            let mut avoid: Vec<MinionId> = avoid.to_vec();
-            avoid.extend(self.minions.doubted());
+            let (doubted, head) = self.minions.avoided();
+            let mut avoid = [avoid, &doubted].concat();
             avoid.sort_unstable();
             avoid.dedup();
             let near = self.minions.near(self.turn.fetch_add(1, Ordering::Relaxed));
-            let near = near.filter(|m| !avoid.contains(m));
+            let near = head.or(near).filter(|m| !avoid.contains(m));
             let change = Change::Allocate {
                 inode: owner.inode,
                 policy: owner.policy,

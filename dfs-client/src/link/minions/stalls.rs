@@ -4,9 +4,9 @@
 //! another append shows that it is over. The minion therefore returns on *probation*: its chains get
 //! a short timeout, until one acknowledges an append like the one that stalled.
 
-use super::{Minions, Peers, lags::can_spare};
+use super::{Minions, Peer, Peers, lags::can_spare};
 use crate::link::health::State;
-use dfs_proto::id::MinionId;
+use dfs_proto::{id::MinionId, minion::Liveness};
 use std::{sync::atomic::Ordering, time::Duration};
 
 /// The time for a chain to store an append that has arrived, unless appends are slow anyway. It shrinks
@@ -41,6 +41,8 @@ pub(super) struct Appends {
     peak: (Duration, Duration),
     /// The time of the first failure since the last success.
     failing_since: Option<Duration>,
+    /// The required copies of the last append that has stalled.
+    least: usize,
     /// The total of acknowledged bytes.
     bytes: u64,
 }
@@ -121,6 +123,7 @@ impl Minions {
         bytes: u32,
         least: usize,
     ) -> MinionId {
+        self.appends.lock().least = least;
         let (now, peers) = (self.now(), self.peers.read());
         let mut culprit = named;
         if let Some(head) = chain.first().and_then(|head| peers.get(head)) {
@@ -141,6 +144,26 @@ impl Minions {
         }
         eject(&peers, culprit, bytes, least, now);
         culprit
+    }
+
+    /// Returns the minions that a new block avoids, and its head if the chain needs a doubted minion.
+    ///
+    /// Two broken links can leave too few sound minions. The master would then add any avoided one, and
+    /// often repeat the chain that has just stalled. So the minion with the oldest failure gets its
+    /// turn, behind a sound head, which may reach it even if this client does not.
+    pub(crate) fn avoided(&self) -> (Vec<MinionId>, Option<MinionId>) {
+        let least = self.appends.lock().least;
+        let (now, peers) = (self.now(), self.peers.read());
+        let minion = |peer: &Peer| peer.entry.minion;
+        let sound = Vec::from_iter(peers.values().filter(|p| p.is_sound(now)).map(minion));
+        let mut doubted = Vec::from_iter(peers.values().filter(|p| p.state(now).is_doubted()));
+        doubted.sort_by_cached_key(|peer| {
+            let is_absent = peer.entry.liveness != Liveness::Alive;
+            (is_absent, peer.health.lock().blamed_at, minion(peer))
+        });
+        let lacking = least.saturating_sub(sound.len());
+        let avoided = doubted.into_iter().skip(lacking).map(minion).collect();
+        (avoided, sound.into_iter().min().filter(|_| lacking > 0))
     }
 
     /// Whether a call to the minion has failed recently.

@@ -53,14 +53,13 @@ mod as_root {
         d.ok(&a.ok("chmod 777 mnt/dfs; dfs master lead a > /dev/null; dfs invite client"));
         let stalls = under_load([&a, &c, &d], 0, || {
             c.host().lose(a.host());
-            // With b's minion cut off too, no two minions would reach each other and d.
-            let client = d.host().address();
-            filter(&b, &format!("ip saddr {client} tcp dport 7400"));
+            d.host().lose(b.host());
             works_and_says(&c, "Master c cannot reach master a");
             b.until("dfs master list | grep '^b  *leader'");
             works_and_says(&b, "7400 cannot be reached by: .*the mount on c");
             works_and_says(&d, "The leader b cannot be reached by: the mount on d");
         });
-        assert!(stalls.longest < PAUSE_MAX, "{:?}", stalls.longest);
+        println!("the longest pause: {:?}", stalls.longest);
+        assert!(stalls.longest < PAUSE_MAX);
     }
 }
