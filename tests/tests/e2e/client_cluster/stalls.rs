@@ -58,17 +58,21 @@ async fn a_head_that_cannot_forward_is_replaced() {
         None,
         std::collections::HashMap::new(),
     )));
+    let dropped = Arc::new(AtomicUsize::new(0));
     for (at, minion) in cluster.minions.iter().enumerate() {
-        let seen = seen.clone();
+        let (seen, dropped) = (seen.clone(), dropped.clone());
         minion.on_request(move |request| {
             let MinionRequest::Append { append } = request else {
                 return true;
             };
             let (first_head, holders) = &mut *seen.lock();
             let sender = holders.insert((append.block, append.pieces[0].block_offset), at);
-            sender != Some(*first_head.get_or_insert(at))
+            let is_dropped = sender == Some(*first_head.get_or_insert(at));
+            dropped.fetch_add(is_dropped.into(), SeqCst);
+            !is_dropped
         });
     }
     let pause = only_pause(&cluster.client().await, "file", 4).await;
+    assert!(dropped.load(SeqCst) > 0, "no append has met the fault");
     assert!(pause < Duration::from_secs(5), "{pause:?}");
 }

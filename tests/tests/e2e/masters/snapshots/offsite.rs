@@ -75,7 +75,8 @@ mod waiting_as_root {
         b.ok("dfs offsite run; dfs status | grep '^offsite   complete'; dfs offsite run --if-due | wc -c | grep -x 0");
         c.ok("touch stop");
         sqlite.end(shell::PATIENCE).assert_success();
-        a.ok("! grep -rlf <(sed -n \"s/.*PASSWORD='\\(.*\\)'/\\1/p\" ../dfs.key) ../[abc]/var");
+        a.ok(r#"sed -n "s/.*PASSWORD='\(..*\)'/\1/p" ../dfs.key > ../password; grep -qFf ../password ../dfs.key
+            code=0; grep -rlFf ../password ../[abc]/var || code=$?; test $code = 1"#);
         [&a, &b, &c].into_iter().for_each(destroy);
 
         three_lines([&d, &e, &f]);

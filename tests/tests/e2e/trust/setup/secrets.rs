@@ -44,8 +44,12 @@ mod as_root {
         let secret = token.trim().rsplit('/').next().unwrap();
         let frames =
             beta.capture(|| drop(beta.ok(&format!("{verbose}; dfs join - < token &> said"))));
-        beta.ok("seq -f confidential-%g 9000 > mnt/dfs/large; echo confidential > mnt/dfs/small
-                 { ! dfs join - < token; ! dfs join x$(cat token)/x y; dfs locate mnt/dfs/large; } &>> said");
+        beta.ok(
+            "seq -f confidential-%g 9000 > mnt/dfs/large; echo confidential > mnt/dfs/small
+                 fails() { ! \"$@\"; }
+                 { dfs join - < token; fails dfs join - --identity ../second < token
+                   fails dfs join x$(cat token)/x y; dfs locate mnt/dfs/large; } &>> said",
+        );
         alpha.ok("cat mnt/dfs/*; dfs backup backup
                   for command in status audit 'identity list' check; do dfs $command --json; done &> said");
 
