@@ -34,7 +34,7 @@ const FILES: usize = 6;
 const STRIPES: usize = 400;
 /// The maximum length of a read or write, in stripes.
 const STRIPES_AT_ONCE: usize = 130;
-/// That length for one in ten transfers of a run with slow links: 3 MiB, or 13 s at the lowest rate.
+/// That length for one in five transfers of a run with slow links: 3 MiB, or 13 s at the lowest rate.
 const STRIPES_AT_MOST: usize = 6144;
 /// A machine that has had no fault for this long still has its session and its writes.
 const CALM: Duration = Duration::from_secs(60);
@@ -139,6 +139,9 @@ impl Client {
     async fn act(&mut self) {
         let files = self.open.len();
         match below(100) {
+            _ if self.world.is_slow && files > 0 && below(7) == 0 => self.write().await,
+            _ if self.world.is_slow && below(8) == 0 => self.sync().await,
+            _ if self.world.is_slow && below(5) == 0 => self.read_others().await,
             _ if self.world.has_outages && below(3) == 0 => self.read_tree().await,
             _ if self.world.has_outages && below(6) == 0 => self.deferring(Client::fill_tree).await,
             _ if below(100) == 0 => self.hand_over().await,
@@ -196,7 +199,7 @@ impl Client {
     }
 
     fn draw_stripes(&self) -> Range<usize> {
-        let (first, is_large) = (below(STRIPES), self.world.is_slow && below(10) == 0);
+        let (first, is_large) = (below(STRIPES), self.world.is_slow && below(5) == 0);
         first..first + 1 + below([STRIPES_AT_ONCE, STRIPES_AT_MOST][usize::from(is_large)])
     }
 
