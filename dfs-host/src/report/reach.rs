@@ -17,8 +17,8 @@ use std::time::Duration;
 const PEERS_MAX: usize = 8;
 /// Minions that are probed concurrently.
 const AT_ONCE: usize = 128;
-/// Deadline of a minion's probe of a peer; the dial itself takes at most one second.
-const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Deadline of a minion's probe of a peer. The dial takes up to 3 s, and its failure must still arrive.
+const PEER_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Probes the minions that send heartbeats.
 pub async fn probe_all(keyring: &Keyring, status: &Status) -> Reach {
