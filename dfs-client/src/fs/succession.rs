@@ -298,6 +298,15 @@ impl Successor {
     /// timeout. If the session is over, the files move to a new one as after any other end (J8).
     /// After an error, the unsent changes are in `unsent`, as after [`Dfs::save_unsent_in`].
     pub async fn resume(self, unsent: Option<PathBuf>) -> Result<Resumed, HandoverError> {
+        self.resume_unless(unsent, std::future::pending()).await
+    }
+
+    /// Like [`Successor::resume`], but fails and saves the unsent changes once `stopped` completes.
+    pub async fn resume_unless(
+        self,
+        unsent: Option<PathBuf>,
+        stopped: impl Future<Output = ()>,
+    ) -> Result<Resumed, HandoverError> {
         let (core, master) = (&self.dfs.core, &self.dfs.core.master);
         let mut inheritance = Inheritance::read(&master.journal)?;
         master.journal.begin();
@@ -313,12 +322,13 @@ impl Successor {
                 places: std::mem::take(&mut inheritance.places),
             });
         }
-        let held = match self
-            .renewing(&session, self.reset(&session, &inheritance))
-            .await
-        {
+        let reset = tokio::select! {
+            reset = self.renewing(&session, self.reset(&session, &inheritance)) => reset,
+            () = stopped => Err(Error::ShutDown),
+        };
+        let held = match reset {
             Ok(held) => held,
-            Err(error @ Error::TimedOut { .. }) => {
+            Err(error @ (Error::TimedOut { .. } | Error::ShutDown)) => {
                 self.save(unsent, &inheritance).await;
                 return Err(error.into());
             }

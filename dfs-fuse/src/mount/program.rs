@@ -107,10 +107,7 @@ async fn run_task(process: &Process, start: Start, files: Vec<File>) -> Result<(
             if checks {
                 heir.check(start.settings).await?;
             }
-            tokio::select! {
-                serving = heir.resume(predecessor) => Some(serving?),
-                () = stopped => None,
-            }
+            heir.resume(predecessor, stopped).await?
         }
     };
     match serving {

@@ -22,9 +22,11 @@ use fuser::{Session, SessionACL};
 use std::{
     fs::{self, File},
     io,
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -32,6 +34,9 @@ use tokio_util::task::AbortOnDropHandle;
 const EXIT_WAIT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The time for a stopped successor to save the unsent changes on this machine.
+const SAVE_WAIT: Duration = Duration::from_secs(20);
 
 /// Invalidates the journal after a failed start, which drops the records of handles and locks.
 struct Unfinished<'a>(&'a Journal);
@@ -115,8 +120,31 @@ impl<'a> Heir<'a> {
         Ok(())
     }
 
-    /// Continues the session, and begins to serve.
-    pub(super) async fn resume(self, predecessor: Option<i32>) -> Result<Serving, MountError> {
+    /// Continues the session, and begins to serve. Returns `None` if it is `stopped` before that.
+    pub(super) async fn resume(
+        self,
+        predecessor: Option<i32>,
+        stopped: impl Future<Output = ()>,
+    ) -> Result<Option<Serving>, MountError> {
+        let (has_store, is_saving) = (self.process.settings.fd_store.is_some(), Notify::new());
+        let mut resuming = pin!(self.take_over(predecessor, is_saving.notified()));
+        tokio::select! {
+            serving = &mut resuming => return serving.map(Some),
+            () = stopped => {}
+        }
+        // The journal ends with the supervisor, unless a store gives it to the next one.
+        if !has_store {
+            is_saving.notify_one();
+            let _ = timeout(SAVE_WAIT, resuming).await;
+        }
+        Ok(None)
+    }
+
+    async fn take_over(
+        self,
+        predecessor: Option<i32>,
+        stopped: impl Future<Output = ()>,
+    ) -> Result<Serving, MountError> {
         let Heir {
             process,
             point,
@@ -129,7 +157,7 @@ impl<'a> Heir<'a> {
         let records: Vec<Record> = journal.read().map_err(HandoverError::from)?;
         let inherit_past = Past::records(&journal).map_err(HandoverError::from)?;
         let unsent = process.unsent_folder(point.dir());
-        let resumed = self.client.resume(unsent).await?;
+        let resumed = self.client.resume_unless(unsent, stopped).await?;
         let resumption = summarize(&resumed);
         let (dfs, options) = (resumed.dfs, options::of(settings)?);
         let (mut parts, mut adapter) =

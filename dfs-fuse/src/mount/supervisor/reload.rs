@@ -84,8 +84,9 @@ impl Supervisor {
         let ((to, settings), since) = handed.inspect_err(|_| _ = successor.end())?;
         successor.channel.say(&Order::Go);
         self.child = successor;
-        let Some((Said::Serving(resumption), _)) =
-            self.child.next(self.settings.op_timeout.unwrap_or(START_MAX) + MARGIN)
+        let Some((Said::Serving(resumption), _)) = self
+            .child
+            .next(self.settings.op_timeout.unwrap_or(START_MAX) + MARGIN)
         else {
             // This counts as a crash, after which the supervisor's own program continues.
             self.child.end();

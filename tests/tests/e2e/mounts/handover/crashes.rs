@@ -1,7 +1,7 @@
 //! Tests kill -9 of the process that serves a mount, and of its supervisor.
 
 use super::{all_state_survives, await_requests, await_successor, crash, kill, reload, report};
-use dfs_tests::{cluster::Cluster, kernel, logs, long, mount, shell, wait};
+use dfs_tests::{cluster::Cluster, kernel, logs, long, mount, process, shell, wait};
 use std::{
     fs::{self, File},
     io::Write,
@@ -311,6 +311,41 @@ fn closed_files_arrive_although_the_successor_cannot_continue_the_session() {
     cluster.start_master();
     await_successor(&cluster, pid);
     wait::until(wait::PATIENCE, "the replay", || {
+        fs::read(here.join("closed")).is_ok_and(|bytes| bytes == b"content")
+    });
+    cluster.end();
+}
+
+#[test]
+fn a_successor_that_is_stopped_in_an_outage_saves_the_closed_files() {
+    let mut cluster = Cluster::start();
+    let expected = ["are saved in", "the session ended"];
+    cluster.announce(
+        &[
+            logs::MASTER_DOWN,
+            logs::SESSION_LOST,
+            logs::FATAL,
+            &expected,
+        ]
+        .concat(),
+    );
+    let here = cluster.path().join("new");
+    fs::create_dir(&here).unwrap();
+    shell::ok(&format!("cd {here:?}; echo first > first; sync first ."));
+    fs::write(here.join("warm"), "warm").unwrap();
+    cluster.master.freeze();
+    fs::write(here.join("closed"), "content").unwrap();
+    let (supervisor, pid) = (cluster.mounts[0].daemon().first_pid(), kill(&mut cluster));
+    wait::until(wait::PATIENCE, "a successor with a runtime", || {
+        let successor = process::child_of(supervisor).filter(|child| *child != pid);
+        let threads = successor.and_then(|child| fs::read_dir(format!("/proc/{child}/task")).ok());
+        threads.is_some_and(|threads| threads.count() > 1)
+    });
+    cluster.mounts[0].daemon().terminate(wait::PATIENCE);
+    cluster.master.kill();
+    cluster.start_master();
+    cluster.mounts[0].start();
+    wait::until(wait::PATIENCE, "the saved file", || {
         fs::read(here.join("closed")).is_ok_and(|bytes| bytes == b"content")
     });
     cluster.end();
