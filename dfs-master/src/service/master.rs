@@ -411,7 +411,7 @@ impl Master for MasterService {
         // The rounds are bounded: if writers continue, the listing is returned without a lease.
         let mut rounds = 0;
         loop {
-            let unconfirmed = leader.sessions.unconfirmed();
+            let unconfirmed = leader.sessions.unflushed();
             let written = Mutex::new(Vec::new());
             let lease = |part: &Listing| {
                 let entries = part.entries.iter().filter(|_| attrs);

@@ -13,7 +13,7 @@ use dfs_proto::{
 };
 use dfs_trust::IdentityId;
 use futures::future::join_all;
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 use tokio::time::timeout;
 
 /// Maximum wait for sessions that cannot have changed a path. A healthy one needs milliseconds.
@@ -22,15 +22,6 @@ const BYSTANDER_WAIT: Duration = Duration::from_millis(250);
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 /// The drains that a session may report as stalled, each after 2 s. They cover a change of minions.
 const STALLS_MAX: u32 = 3;
-
-/// The latest reports of sessions about their flushes.
-#[derive(Debug, Default)]
-pub(crate) struct FlushReports {
-    /// When each session reported a stalled drain.
-    stalled: HashMap<SessionId, Duration>,
-    /// When an inherited session reported progress with its commits.
-    pub(super) inherited: Duration,
-}
 
 /// The sessions that have not sent their changes.
 #[derive(Debug, Default)]
@@ -47,7 +38,7 @@ impl Sessions {
             FLUSH_PROGRESSES => {
                 table.note_progress(session, now);
                 if table.is_uncommitted(session) {
-                    reports.inherited = now;
+                    reports.inherited.insert(session, now);
                 }
             }
             DRAIN_STALLED => {

@@ -116,7 +116,7 @@ impl Sessions {
     /// Waits until no inherited session may have uncommitted writes to this file.
     pub(crate) async fn wait_for_inherited_writes(&self, inode: InodeId) -> Result<(), FsError> {
         loop {
-            let unconfirmed = self.unconfirmed();
+            let unconfirmed = self.unflushed();
             if !self.may_have_inherited_writes(&unconfirmed, [inode])? {
                 return Ok(());
             }
@@ -140,7 +140,8 @@ impl Sessions {
                 return Ok(());
             }
             let others = self.may_commit(session, inode)?;
-            let until = since.max(self.flushes.lock().inherited) + self.timing().commit_awaited();
+            let reported = self.flushes.lock().inherited.values().max().copied();
+            let until = since.max(reported.unwrap_or(since)) + self.timing().commit_awaited();
             if self.now() >= until || !self.any_lives(&others) {
                 let mut opens = Vec::new();
                 for other in others {
@@ -275,6 +276,25 @@ impl Sessions {
             waits,
             left,
         }
+    }
+
+    /// Like [`Sessions::unconfirmed`]. After the grace period, returns the sessions whose commits still
+    /// make progress: a slow link must not hide their writes.
+    pub(crate) fn unflushed(&self) -> Unconfirmed {
+        let mut unconfirmed = self.unconfirmed();
+        if unconfirmed.count.commit > 0 {
+            let (now, table, reports) = (self.now(), self.table.lock(), self.flushes.lock());
+            for (session, at) in &reports.inherited {
+                if now < *at + self.timing().lease
+                    && table.is_uncommitted(*session)
+                    && !unconfirmed.sessions.contains(session)
+                {
+                    unconfirmed.sessions.push(*session);
+                    unconfirmed.left = POLL_INTERVAL;
+                }
+            }
+        }
+        unconfirmed
     }
 
     /// Waits until no session uses an earlier leader's leases.

@@ -2,7 +2,6 @@
 
 use super::{
     claim_queues::ClaimQueues,
-    drain::FlushReports,
     leases::{Leases, ReadLease},
     lock_queues::WaitQueues,
     table::SessionTable,
@@ -22,8 +21,17 @@ use dfs_proto::{
     id::{BlockId, InodeId, SessionId},
 };
 use parking_lot::Mutex;
-use std::{ops::ControlFlow, sync::Arc, time::Duration};
+use std::{collections::HashMap, ops::ControlFlow, sync::Arc, time::Duration};
 use tokio::sync::Notify;
+
+/// The latest reports of sessions about their flushes.
+#[derive(Debug, Default)]
+pub(crate) struct FlushReports {
+    /// When each session reported a stalled drain.
+    pub(super) stalled: HashMap<SessionId, Duration>,
+    /// When each inherited session reported progress with its commits.
+    pub(super) inherited: HashMap<SessionId, Duration>,
+}
 
 /// The live sessions, with everything that they hold or wait for.
 pub struct Sessions {

@@ -79,7 +79,7 @@ impl Sessions {
             let eased = self.change_progress.notified();
             tokio::pin!(eased);
             eased.as_mut().enable();
-            let unconfirmed = self.unconfirmed().beside(session);
+            let unconfirmed = self.unflushed().beside(session);
             let unconfirmed = match may_lease {
                 true => unconfirmed,
                 false => unconfirmed.uncommitted(self),

@@ -12,7 +12,9 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     service::Master,
-    session::{Event, FLOCK_RANGE, LockKind, LockWish, OutboxChange, SessionHello},
+    session::{
+        Event, FLOCK_RANGE, FLUSH_PROGRESSES, LockKind, LockWish, OutboxChange, SessionHello,
+    },
     wire::within,
 };
 use std::time::Duration;
@@ -201,6 +203,24 @@ async fn a_restarted_master_does_not_wait_for_a_dormant_session() {
     let new = open(&service).await;
     change(&service, new, 1, make("a")).await.expect("made");
     poll(&service, silent, 0).await.expect("resumes");
+}
+
+#[tokio::test]
+async fn a_query_outwaits_a_slow_flush_after_a_restart() {
+    let world = World::new();
+    let (service, [writer, _], file) = a_writer_and_another(&world).await;
+    let service = world.restart(service).await;
+    let (reader, sessions) = (open(&service).await, &service.leader.sessions);
+    let report = |number| service.clone().committed(within(SOON), writer, number);
+    for _ in 0..4 {
+        report(FLUSH_PROGRESSES).await.expect("noted");
+        world.clock.advance(Duration::from_secs(3));
+    }
+    let mut asking = Box::pin(size(&service, reader, file));
+    assert!(!is_done(&mut asking).await, "the writer still commits");
+    let event = sessions.table.lock().first();
+    report(event).await.expect("noted");
+    assert_eq!(asking.await.0, 0);
 }
 
 #[tokio::test]
