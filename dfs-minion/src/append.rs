@@ -16,7 +16,7 @@ use dfs_proto::{
     extent::{BLOCK_BYTES_MAX, PIECE_BYTES_MAX},
     id::{MinionId, SessionId},
     service::{Append, Appended, MinionClient},
-    wire::{Address, ExpectedMinion, Pool, within},
+    wire::{Address, DialError, ExpectedMinion, Pool, within},
 };
 use futures::future::try_join_all;
 use parking_lot::RwLock;
@@ -253,8 +253,14 @@ impl Appender {
         let block = message.block;
         let peer = parse(addresses)?;
         let until = Instant::now() + left;
-        let dialed = timeout_at(until, self.minions.bulk_of(minion, &peer, block.0));
-        let client = dialed.await.map_err(|_| ForwardError::Silent)?;
+        let client = loop {
+            let dialed = timeout_at(until, self.minions.bulk_of(minion, &peer, block.0));
+            match dialed.await.map_err(|_| ForwardError::Silent)? {
+                // The dial continues.
+                Err(DialError::TimedOut { .. }) => {}
+                client => break client,
+            }
+        };
         let client = client.map_err(|error| ForwardError::Unreachable(error.to_string()))?;
         let left = until.duration_since(Instant::now());
         message.timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 /// How long a recall waits for a read, before it passes around its pages and makes it start again.
 /// The time grows with each such start, so that continuous writers do not starve a distant reader.
 const AWAITED_MIN: Duration = Duration::from_millis(25);
-const AWAITED_MAX: Duration = Duration::from_millis(1600);
+const AWAITED_MAX: Duration = Duration::from_secs(20);
 
 /// A fetch without a lease that takes longer is checked against a new view. This time grows too.
 const UNLEASED_MIN: Duration = Duration::from_millis(100);

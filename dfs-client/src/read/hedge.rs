@@ -154,13 +154,14 @@ async fn lateness(minions: &Minions, asked: Asked, others: &[MinionId]) -> u64 {
         let may_help = patience.is_measured()
             || Box::pin(timeout(NEAR_PING, minions.first_ping(others)))
                 .await
-                .is_ok();
+                .is_ok_and(|took| took.is_some());
         loop {
             if may_help && let Some(stake) = minions.may_ask_more(patience) {
                 return stake;
             }
             // A minion with one hung disk is not silent.
-            let is_stuck = waited() >= ATTEMPT_MAX && minions.is_outpaced(minion, asked.at);
+            let is_stuck =
+                may_help && waited() >= ATTEMPT_MAX && minions.is_outpaced(minion, asked.at);
             if is_stuck || waited() >= MISSED_WAIT && minions.is_missed(minion) {
                 minions.passed_over(minion);
                 return 0;
@@ -273,14 +274,14 @@ mod tests {
             }]);
         };
         learn(Liveness::Alive);
-        let (late, silent) = (Duration::from_secs(3600), Duration::from_secs(3600));
+        let (late, silent) = (Duration::from_millis(300), Duration::from_millis(300));
         let (at, patience) = (minions.now(), Patience { late, silent });
         let asked = Asked {
             minion,
             at,
             patience,
         };
-        let mut waiting = Box::pin(lateness(&minions, asked));
+        let mut waiting = Box::pin(lateness(&minions, asked, &[]));
         assert!(timeout(MISSED_WAIT * 2, &mut waiting).await.is_err());
         learn(Liveness::Suspect);
         let bypassed = timeout(Duration::from_secs(60), waiting).await;
