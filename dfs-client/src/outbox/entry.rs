@@ -311,3 +311,41 @@ impl Unsent {
         }
     }
 }
+
+/// The inodes that a change names and whose attributes its reply may carry.
+pub(crate) fn modified_by(change: &Change) -> Vec<InodeId> {
+    match change {
+        Change::Make { parent, .. }
+        | Change::Unlink { parent, .. }
+        | Change::Rmdir { parent, .. }
+        | Change::Remove { parent, .. } => {
+            vec![*parent]
+        }
+        Change::Link { inode, parent, .. } | Change::LinkUnnamed { inode, parent, .. } => {
+            vec![*inode, *parent]
+        }
+        Change::Rename {
+            parent, new_parent, ..
+        } => vec![*parent, *new_parent],
+        Change::SetAttr { inode, .. }
+        | Change::SetXattr { inode, .. }
+        | Change::RemoveXattr { inode, .. }
+        | Change::Open { inode, .. }
+        | Change::Fallocate { inode, .. }
+        | Change::CloneRange { inode, .. }
+        | Change::Lock { inode, .. } => vec![*inode],
+        Change::Commit { files, .. } => files.iter().map(|file| file.inode).collect(),
+        Change::MakeUnnamed { .. }
+        | Change::Close { .. }
+        | Change::Allocate { .. }
+        | Change::Seal { .. }
+        | Change::Sync
+        | Change::EndSession
+        | Change::Reset { .. }
+        | Change::Unlock { .. }
+        | Change::Locks { .. }
+        | Change::Access { .. }
+        | Change::Outbox(_)
+        | Change::LeaseIds => Vec::new(),
+    }
+}

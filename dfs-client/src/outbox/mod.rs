@@ -15,10 +15,11 @@ mod unlocked;
 mod window;
 
 pub(crate) use backlog::Backlog;
+pub(crate) use entry::modified_by;
 pub(crate) use entry::{Base, Entry, Places, Unsent};
 pub(crate) use leases::{ACQUIRED_IDLE_MAX, Terms};
 pub(crate) use lost::{Losses, Observer};
 pub(crate) use store::Store;
 pub use store::{SavedChanges, saved_changes};
 pub(crate) use unlocked::Unlocked;
-pub(crate) use window::{Window, WindowState, modified_by};
+pub(crate) use window::{Window, WindowState};

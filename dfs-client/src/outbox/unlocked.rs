@@ -1,6 +1,6 @@
 //! [`Unlocked`]: the changes that must not reach their place after the loss of a file's locks. Pure.
 
-use super::{entry::Entry, window::modified_by};
+use super::entry::{Entry, modified_by};
 use dfs_proto::{change::Change, id::InodeId, name::Name};
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! [`Window`]: the queue and the leases under one lock, and the waits on them.
 
-use super::entry::Entry;
+use super::entry::{Entry, modified_by};
 use super::{backlog::Backlog, leases::WriteLeases, queue::Queue};
 use dfs_host::{clock::Clock, journal::Journal};
 use dfs_proto::id::SessionId;
@@ -203,43 +203,5 @@ impl Drop for Exclusion<'_> {
     fn drop(&mut self) {
         let leases = &mut self.window.lock().leases;
         self.inodes.iter().for_each(|inode| leases.readmit(*inode));
-    }
-}
-
-/// The inodes that a change names and whose attributes its reply may carry.
-pub(crate) fn modified_by(change: &Change) -> Vec<InodeId> {
-    match change {
-        Change::Make { parent, .. }
-        | Change::Unlink { parent, .. }
-        | Change::Rmdir { parent, .. }
-        | Change::Remove { parent, .. } => {
-            vec![*parent]
-        }
-        Change::Link { inode, parent, .. } | Change::LinkUnnamed { inode, parent, .. } => {
-            vec![*inode, *parent]
-        }
-        Change::Rename {
-            parent, new_parent, ..
-        } => vec![*parent, *new_parent],
-        Change::SetAttr { inode, .. }
-        | Change::SetXattr { inode, .. }
-        | Change::RemoveXattr { inode, .. }
-        | Change::Open { inode, .. }
-        | Change::Fallocate { inode, .. }
-        | Change::CloneRange { inode, .. }
-        | Change::Lock { inode, .. } => vec![*inode],
-        Change::Commit { files, .. } => files.iter().map(|file| file.inode).collect(),
-        Change::MakeUnnamed { .. }
-        | Change::Close { .. }
-        | Change::Allocate { .. }
-        | Change::Seal { .. }
-        | Change::Sync
-        | Change::EndSession
-        | Change::Reset { .. }
-        | Change::Unlock { .. }
-        | Change::Locks { .. }
-        | Change::Access { .. }
-        | Change::Outbox(_)
-        | Change::LeaseIds => Vec::new(),
     }
 }
