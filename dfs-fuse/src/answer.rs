@@ -76,6 +76,8 @@ pub(crate) struct Answers {
     pub(crate) deadline: Duration,
     /// The number of tasks that a handover waits for.
     tasks: Arc<AtomicUsize>,
+    /// The number of tasks that write back pages of a mapping.
+    write_backs: Arc<AtomicUsize>,
     pub(crate) interrupts: Interrupts,
     pub(crate) departures: Arc<Departures>,
     /// The pending requests.
@@ -93,6 +95,7 @@ impl Answers {
             runtime,
             deadline,
             tasks: Arc::default(),
+            write_backs: Arc::default(),
             interrupts: Interrupts::default(),
             departures: Arc::default(),
             board,
@@ -109,6 +112,11 @@ impl Answers {
     /// Whether all requests that have left their thread are complete, except lock waits.
     pub(crate) fn is_idle(&self) -> bool {
         self.tasks.load(Ordering::Acquire) == 0
+    }
+
+    /// Whether pages of a mapping wait for the client.
+    pub(crate) fn is_writing_back(&self) -> bool {
+        self.write_backs.load(Ordering::Acquire) > 0
     }
 
     /// Fails a request without starting a task.
@@ -136,7 +144,7 @@ impl Answers {
     {
         let (since, call) = (Instant::now(), Call::default());
         let mut work = Box::pin(call.clone().scope(work));
-        let is_delayed = self.departures.delays(request.verb);
+        let is_delayed = self.departures.delays(request);
         if is_often_local(request.verb) && !is_delayed {
             // A task would cost two thread wake-ups, which is more than the work itself.
             let _runtime = self.runtime.enter();
@@ -146,8 +154,10 @@ impl Answers {
         }
         let (answers, caller) = (self.clone(), self.interrupts.current());
         let (row, busy) = (self.unanswered(request), Busy::of(&self.tasks));
+        // The writeback of a mapping has no caller, and a recall may be waiting for it.
+        let write_back = caller.is_none().then(|| Busy::of(&self.write_backs));
         self.runtime.spawn(Program::carry(async move {
-            // The writeback of a mapping has no caller, and a recall may be waiting for it.
+            let _write_back = write_back;
             let is_delayed = is_delayed && caller.is_some();
             let mut work = pin!(async {
                 if is_delayed {

@@ -1,10 +1,12 @@
 //! Finishes the requests whose callers have left, because they were killed or have reached `op-timeout`.
 //!
-//! Such a request begins no change. If the master may have its change already, later changes wait for
-//! the outcome. The kernel has seen only an error, so its caches are invalidated afterwards.
+//! Such a request begins no change. If the master may have its change already, later changes and lookups
+//! wait for the outcome. The kernel has seen only an error, so its caches are invalidated.
 
 use crate::metrics::{Request, Verb};
 use dfs_client::{Call, Dfs};
+use dfs_proto::id::InodeId;
+use futures::future::{OptionFuture, join3};
 use std::sync::OnceLock;
 use tokio::sync::watch;
 
@@ -47,8 +49,13 @@ impl Departures {
     }
 
     /// Whether a request must wait for [`Departures::settled`].
-    pub(crate) fn delays(&self, verb: Verb) -> bool {
-        effect(verb) == Effect::Ordered && *self.in_doubt.borrow() > 0
+    pub(crate) fn delays(&self, Request { verb, inode }: Request) -> bool {
+        let depends = match verb {
+            Verb::Lookup | Verb::Readdir | Verb::Readdirplus => true,
+            Verb::Getattr => inode != InodeId::ROOT,
+            _ => effect(verb) == Effect::Ordered,
+        };
+        depends && *self.in_doubt.borrow() > 0
     }
 
     /// Returns when no change of a departed caller can still apply.
@@ -68,22 +75,22 @@ impl Departures {
         let is_in_doubt = !call.withdraw();
         self.in_doubt
             .send_modify(|n| *n += usize::from(is_in_doubt));
-        let busy = Some(refuse()).filter(|_| is_in_doubt);
         let effect = effect(request.verb);
-        if effect == Effect::None {
-            return;
-        }
         let dfs = self.dfs.get().filter(|_| effect == Effect::Ordered);
-        if let Some(dfs) = dfs {
-            // A synced write may have been accepted already.
-            dfs.forget_unanswered(request.inode, false).await;
-        }
-        work.await;
-        self.in_doubt
-            .send_modify(|n| *n -= usize::from(is_in_doubt));
-        if let Some(dfs) = dfs.filter(|_| is_in_doubt) {
-            dfs.forget_unanswered(request.inode, true).await;
-        }
-        drop(busy);
+        let forget =
+            || OptionFuture::from(dfs.map(|dfs| dfs.forget_unanswered(request.inode, is_in_doubt)));
+        // In this order, the client's caches are void before the caller returns.
+        let refused = async { Some(refuse()).filter(|_| is_in_doubt) };
+        let finished = async {
+            if effect != Effect::None {
+                work.await;
+            }
+            self.in_doubt
+                .send_modify(|n| *n -= usize::from(is_in_doubt));
+            if is_in_doubt {
+                forget().await;
+            }
+        };
+        join3(forget(), refused, finished).await;
     }
 }

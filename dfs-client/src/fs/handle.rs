@@ -264,8 +264,14 @@ impl OpenFile {
             };
             loop {
                 self.file.delivered().await?;
+                // A recall must flush these pages anyway, so only memory limits them.
+                let is_taken = self.core.try_room(len) || {
+                    self.core.pressed.notify_one();
+                    self.core.dirty.try_overdraw(len)
+                };
                 tokio::select! {
                     biased;
+                    () = async {}, if is_taken => {}
                     room = self.core.room(len) => room?,
                     // No room returns before the collection, which needs all pages.
                     () = self.core.master.backlog.until(|backlog| backlog.is_interrupted()) => self.core.dirty.overdraw(len),

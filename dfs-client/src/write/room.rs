@@ -77,6 +77,15 @@ impl Room {
         size.owed += bytes as usize - self.free.forget_permits(bytes as usize);
     }
 
+    /// Like [`Room::overdraw`] within the configured limit; returns whether it succeeded.
+    pub(crate) fn try_overdraw(&self, bytes: u32) -> bool {
+        let fits = self.size.lock().taken(&self.free) + bytes as usize <= self.most;
+        if fits {
+            self.overdraw(bytes);
+        }
+        fits
+    }
+
     /// The reserved bytes.
     pub(crate) fn taken(&self) -> u64 {
         self.size.lock().taken(&self.free) as u64

@@ -81,10 +81,13 @@ impl Written {
         !self.bypasses && at == self.offset && now.is_some() && now == self.pages_dropped
     }
 
-    /// Invalidates pages that may lack the written data. A page that the write locks has no valid
-    /// data.
-    async fn invalidate(&self, at: u64) {
-        let len = u64::from(self.len);
+    /// Invalidates pages that may lack the written data, or have that of a failed write. A page that
+    /// the write locks has no valid data.
+    async fn correct(&self, landed: Result<u64, Error>) -> Result<(), Error> {
+        let (at, len) = (
+            *landed.as_ref().unwrap_or(&self.offset),
+            u64::from(self.len),
+        );
         let mut range = FileRange::of(at, len);
         if at != self.offset {
             // The kernel appended at a stale file size.
@@ -93,6 +96,7 @@ impl Written {
         }
         let may_hold = || self.waiting.as_ref().is_some_and(Waiting::may_hold);
         self.invalidator.written(self.inode, range, may_hold).await;
+        landed.map(drop)
     }
 }
 
@@ -357,31 +361,26 @@ impl Adapter {
         // The kernel sends no setattr before a direct write.
         let outsider = (kill && direct).then(|| self.outsider(request, write.inode));
         let outsider = outsider.flatten();
-        if !sync && outsider.is_none() && !self.answers.departures.delays(asked.verb) {
-            match held.file.try_write(place, data, kill) {
-                Some(Ok(at)) if written.is_in_cache(at) => {
-                    self.answers.metrics.data_hit(asked, u64::from(len));
-                    return reply.written(len);
-                }
-                Some(Ok(at)) => {
-                    let work = async move {
-                        written.invalidate(at).await;
-                        Ok(())
-                    };
-                    return self.answers.later(asked, reply, work, wrote);
-                }
-                Some(Err(error)) => return self.answers.refuse(asked, reply, &error),
-                None => {}
+        let may_be_inline = !sync && outsider.is_none() && !self.answers.departures.delays(asked);
+        let tried = may_be_inline.then(|| held.file.try_write(place, data, kill));
+        match tried.flatten() {
+            Some(Ok(at)) if written.is_in_cache(at) => {
+                self.answers.metrics.data_hit(asked, u64::from(len));
+                return reply.written(len);
             }
+            Some(outcome) => {
+                let work = async move { written.correct(outcome).await };
+                return self.answers.later(asked, reply, work, wrote);
+            }
+            None => {}
         }
-        let data = Bytes::copy_from_slice(data);
-        let thread = request.pid();
+        let (data, thread) = (Bytes::copy_from_slice(data), request.pid());
         let work = async move {
             clear_set_group(outsider).await?;
             let gives_up = || caller::is_asked_to_end(thread);
-            let at = held.file.write_unless(place, &data, kill, gives_up).await?;
-            if !written.is_in_cache(at) {
-                written.invalidate(at).await;
+            match held.file.write_unless(place, &data, kill, gives_up).await {
+                Ok(at) if written.is_in_cache(at) => {}
+                outcome => written.correct(outcome).await?,
             }
             match sync {
                 true => held.file.fsync().await,

@@ -49,14 +49,15 @@ use tokio::{
     net::UnixListener,
     runtime::Handle,
     sync::{RwLock, oneshot},
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 /// The client times out this much before the request deadline, because its error names the cause.
 const CLIENT_TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 
-/// Maximum wait for writeback of mmap pages. Unrelated pending requests must not prolong it.
+/// The time without a write after which the writeback of mmap pages is over. Unrelated pending
+/// requests must not prolong it.
 const WRITE_BACK: Duration = Duration::from_secs(1);
 
 /// How long the kernel may take to end the session once the mount is detached and idle.
@@ -211,7 +212,7 @@ pub(super) async fn run(
         result.unwrap_or_else(panicked).map_err(MountError::Session)
     } else {
         let since = Instant::now();
-        write_back(dir, connection.as_ref()).await;
+        write_back(dir, (answers, connection.as_ref()), left).await;
         flush_all(&parts.files, left.saturating_sub(since.elapsed())).await;
         leave(dir, Some(&point.device)).await;
         end_session(&mut ended, connection.as_ref()).await;
@@ -311,27 +312,31 @@ pub(super) fn serve(session: Session<Adapter>) -> io::Result<oneshot::Receiver<i
     Ok(receiver)
 }
 
-/// Makes the kernel write back dirty mmap pages.
-async fn write_back(dir: &Path, connection: Option<&Connection>) {
-    let until = Instant::now() + WRITE_BACK;
+/// Makes the kernel write back dirty mmap pages, for at most `within`.
+async fn write_back(
+    dir: &Path,
+    (answers, connection): (&Answers, Option<&Connection>),
+    within: Duration,
+) {
     let dir = dir.to_owned();
     let begun = tokio::task::spawn_blocking(move || {
         let mount = fs::File::open(dir)?;
         nix::unistd::syncfs(mount).map_err(io::Error::from)
     });
-    let begun = timeout_at(until, begun).await;
-    if !matches!(begun, Ok(Ok(Ok(())))) {
-        return tracing::warn!("writeback of mmap pages failed; changes may be lost: {begun:?}");
-    }
-    // syncfs starts the writeback but does not wait for it.
-    let Some(connection) = connection else {
-        return;
-    };
-    while Instant::now() < until {
-        if connection.waiting() == 0 {
-            return;
+    let (since, mut written) = (Instant::now(), Instant::now());
+    // syncfs may only start the writeback.
+    while !begun.is_finished() || connection.is_some_and(|connection| connection.waiting() > 0) {
+        if answers.is_writing_back() {
+            written = Instant::now();
+        }
+        if written.elapsed() >= WRITE_BACK || since.elapsed() >= within.max(WRITE_BACK) {
+            break;
         }
         sleep(WRITE_BACK / 100).await;
+    }
+    let begun = timeout(Duration::ZERO, begun).await;
+    if !matches!(begun, Ok(Ok(Ok(())))) || answers.is_writing_back() {
+        tracing::warn!("writeback of mmap pages failed; changes may be lost: {begun:?}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests that calls wait while daemons are down, that their programs can be killed, and that `df` and
 //! `umount` do not wait.
 
+use dfs_proto::timing::Timing;
 use dfs_tests::{
     cluster::{Cluster, Shape},
     kernel, logs, pattern, process, shell, wait,
@@ -11,7 +12,7 @@ use nix::{
 };
 use std::{
     fs::{self, File},
-    os::unix::process::ExitStatusExt,
+    os::unix::{fs::FileExt, process::ExitStatusExt},
     process::{Child, Command, Stdio},
     time::Duration,
 };
@@ -42,7 +43,7 @@ fn end(mut child: Child, signal: Signal) -> Option<i32> {
 fn lose_master(cluster: &mut Cluster) {
     cluster.announce(&[logs::MASTER_DOWN, logs::MINION_DOWN].concat());
     cluster.master.kill();
-    wait::last(Duration::from_secs(3));
+    wait::last(Timing::DEFAULT.lease_expiry());
 }
 
 mod waiting {
@@ -50,7 +51,7 @@ mod waiting {
 
     #[test]
     fn a_call_waits_for_the_master_and_only_a_fatal_signal_ends_it() {
-        let mut cluster = Cluster::of(Shape::default().with_short_terms());
+        let mut cluster = Cluster::start();
         fs::write(cluster.path().join("file"), "kept").unwrap();
         let locked = File::open(cluster.path().join("file")).unwrap();
         locked.sync_all().unwrap();
@@ -98,6 +99,59 @@ mod waiting {
                 );
             }
         }
+        cluster.end();
+    }
+
+    #[test]
+    fn a_name_that_a_killed_rename_may_have_taken_is_not_resolved() {
+        let mut cluster = Cluster::of(Shape {
+            mount: vec!["-odirsync".into()],
+            ..Shape::default()
+        });
+        cluster.announce(logs::MASTER_DOWN);
+        let at = cluster.path().display().to_string();
+        shell::ok(&format!(
+            "cd {at}; mkdir old; echo kept > old/file; ls -lR . new || true"
+        ));
+        cluster.master.freeze();
+        let mover = waiting_in(&cluster, "rename", "exec mv -T @/old @/new");
+        end(mover, Signal::SIGKILL);
+        let remover = shell::start(&format!("rm -rf {at}/old"));
+        wait::last(Duration::from_millis(300));
+        cluster.master.thaw();
+        remover.end(wait::PATIENCE).assert_success();
+        assert_eq!(
+            fs::read(cluster.path().join("new/file")).unwrap(),
+            b"kept\n"
+        );
+        cluster.end();
+    }
+
+    #[test]
+    fn the_bytes_of_a_refused_write_are_not_read_back() {
+        let mut cluster = Cluster::of(Shape {
+            mounts: 2,
+            ..Shape::default().with_short_terms()
+        });
+        cluster.announce(&[logs::MOUNT_DOWN, logs::SESSION_LOST, logs::CALLS_FAIL].concat());
+        let [here, there] = cluster.paths().map(|at| at.join("file"));
+        let lost = File::create(&here).unwrap();
+        lost.sync_all().and_then(|()| lost.lock()).unwrap();
+        cluster.mounts[0].daemon().freeze();
+        let taker = File::create(&there).unwrap();
+        taker
+            .lock()
+            .and_then(|()| taker.write_all_at(b"newer", 0))
+            .unwrap();
+        drop(taker);
+        cluster.mounts[0].daemon().thaw();
+        let is_newer = || fs::read(&here).is_ok_and(|bytes| bytes == b"newer");
+        wait::until(wait::PATIENCE, "the newer content", is_newer);
+        let fresh = File::open(&here).unwrap();
+        assert!(is_newer());
+        assert!(lost.write_all_at(b"BAD", 0).is_err());
+        assert!(is_newer());
+        drop((lost, fresh));
         cluster.end();
     }
 
