@@ -66,12 +66,7 @@ impl Timing {
         Timing { lease, ..self }
     }
 
-    /// The time in which a client aims to flush all its dirty data.
-    pub fn flush(self) -> Duration {
-        self.lease * 3 / 4
-    }
-
-    /// The longest time for which a client commits in answer to one recall, or to a new master.
+    /// The longest time for which a client of release 0.3.0 commits in answer to one recall, or to a new master.
     pub fn commit(self) -> Duration {
         self.session * 5 / 6
     }
@@ -110,7 +105,6 @@ mod tests {
             // A session has stopped using its leases when it becomes dormant.
             assert!(timing.lease_expiry() < timing.session, "{timing:?}");
             // A client's data arrives before a new master stops waiting for silent sessions.
-            assert!(timing.flush() < timing.lease, "{timing:?}");
             assert!(timing.commit() < timing.commit_awaited(), "{timing:?}");
             // An answer may have to wait for the previous recall.
             assert!(2 * timing.commit() < timing.recall_awaited(), "{timing:?}");
@@ -129,13 +123,12 @@ mod tests {
         let derived = [
             Timing::poll,
             Timing::lease_expiry,
-            Timing::flush,
             Timing::commit,
             Timing::commit_awaited,
             Timing::recall_awaited,
             Timing::garbage_grace,
         ];
         let millis = derived.map(|time| time(timing).as_millis());
-        assert_eq!(millis, [2500, 8500, 6000, 25_000, 30_000, 60_000, 10_000]);
+        assert_eq!(millis, [2500, 8500, 25_000, 30_000, 60_000, 10_000]);
     }
 }

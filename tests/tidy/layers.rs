@@ -227,7 +227,15 @@ const LAYERS: &[(&str, Layers)] = &[
             (
                 1,
                 &[
-                    "answer", "caller", "departures", "handles", "handoff", "listing", "forget", "metrics", "removers",
+                    "answer",
+                    "caller",
+                    "departures",
+                    "handles",
+                    "handoff",
+                    "listing",
+                    "forget",
+                    "metrics",
+                    "removers",
                     "root",
                 ],
             ),

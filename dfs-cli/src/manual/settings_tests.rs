@@ -61,9 +61,9 @@ fn the_table_of_times_has_the_defaults_of_its_settings() {
     assert!(!settable.is_empty());
     for row in settable {
         let key = quoted(row[2]).expect("a key");
-        let (number, unit) = row[1].split_once(' ').expect("a time");
+        let time = row[1].split_once(' ');
+        let time = time.map(|(number, unit)| format!("{number}{}", &unit[..1]));
         let default = defined.iter().find(|((_, name), _)| *name == key);
-        let default = default.and_then(|(_, default)| default.clone());
-        assert_eq!(default, Some(format!("{number}{}", &unit[..1])), "{key}");
+        assert_eq!(default.expect("a setting").1, &time, "{key}");
     }
 }

@@ -262,7 +262,10 @@ mod tests {
         for _ in 0..600 {
             let outage = outage.clone();
             // The caller stops waiting, as it does at the deadline.
-            let call = in_time(move || Ok(*outage.blocking_read()));
+            let call = in_time(move || {
+                drop(outage.blocking_read());
+                Ok(())
+            });
             assert!(futures::FutureExt::now_or_never(tokio::task::unconstrained(call)).is_none());
         }
         assert!(timeout(DEADLINE, spawn_blocking(|| ())).await.is_ok());

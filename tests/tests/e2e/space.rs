@@ -108,9 +108,11 @@ mod as_root {
         log.sync_all().expect("all minions have space");
         cluster.minions[1].kill();
         let ballast = cluster.disks()[0].fill(1 << 20);
-        append(&mut log, 150);
         thread::scope(|scope| {
-            let synced = scope.spawn(|| log.sync_all());
+            let synced = scope.spawn(|| {
+                append(&mut log, 150);
+                log.sync_all()
+            });
             wait::last(Duration::from_secs(5));
             assert!(!synced.is_finished(), "one copy is not enough");
             cluster.start_minion(1);

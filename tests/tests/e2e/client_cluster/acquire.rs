@@ -226,7 +226,7 @@ async fn a_visitor_sees_each_deferred_change_and_write_behind_resumes_after_it()
 async fn a_deferred_replacement_is_synced_before_it_takes_the_name() {
     let tapped = Tapped::simulated().await;
     let (directory, text, _) = old_tree(&tapped.cluster, 1, 1).await.remove(0);
-    let (ours, large) = (tapped.writer().await, bytes(1, 3 << 20));
+    let (ours, large) = (tapped.writer().await, bytes(1, 3 << 19));
     put(&ours, directory, "first", &[1; 5000]).await.unwrap();
     until_acquired(&ours, directory).await;
     tapped

@@ -30,7 +30,10 @@ fn killing_a_mount_during_invalidation_releases_blocked_readers() {
     wait::until(RELEASED, "the read to be asked for", || {
         cluster.mounts[0].waiting() > Some(0)
     });
-    let writes = thread::spawn(move || theirs.write_all_at(b"other", 100));
+    // A recall passes around the page of that read, but the next open invalidates the whole file.
+    theirs.set_len(BYTES + 1).expect("grows");
+    let path = here.clone();
+    let opens = thread::spawn(move || drop(File::open(path)));
     let pid = cluster.mounts[0].daemon().pid();
     wait::until(RELEASED, "the mount to wait for the kernel", || {
         process::has_stuck_thread(pid)
@@ -43,7 +46,9 @@ fn killing_a_mount_during_invalidation_releases_blocked_readers() {
         || reads.is_finished() && !process::has_stuck_thread(pid),
     );
     assert_eq!(reads.join().expect("ends").expect("is read"), 4096);
-    writes.join().expect("ends").expect("is written");
+    opens.join().expect("ends");
+    theirs.write_all_at(b"other", 100).expect("is written");
+    drop(theirs);
     let found = fs::read(&here).expect("is read");
     assert_eq!(&found[100..105], b"other");
     cluster.end();

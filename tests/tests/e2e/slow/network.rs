@@ -25,7 +25,9 @@ fn traffic(host: &Host) -> u64 {
     let rows = table.lines().filter_map(|row| row.split_once(':'));
     let rows = rows.filter(|(name, _)| name.trim() != "lo");
     let numbers = rows.flat_map(|(_, row)| row.split_whitespace().step_by(8));
-    numbers.map(|number| number.parse::<u64>().unwrap()).sum()
+    numbers
+        .map(|number| number.parse::<u64>().expect("a count"))
+        .sum()
 }
 
 mod waiting_as_root {
