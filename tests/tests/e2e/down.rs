@@ -19,9 +19,10 @@ use std::{
 
 /// Starts a script in the mount, and returns once the mount reports its request `verb` as waiting.
 fn waiting_in(cluster: &Cluster, verb: &str, script: &str) -> Child {
-    let mut command = Command::new("sh");
+    // A test that runs in the background inherits an ignored SIGINT.
+    let mut command = Command::new("env");
     let script = script.replace('@', &cluster.path().display().to_string());
-    command.args(["-c", &script]).stdout(Stdio::piped());
+    command.args(["--default-signal", "sh", "-c", &script]).stdout(Stdio::piped());
     let child = command.spawn().expect("starts");
     let mounts = format!("{} mounts --json", process::binary("dfs").display());
     wait::until(wait::PATIENCE, "the request to wait", || {

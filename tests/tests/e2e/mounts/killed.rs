@@ -32,6 +32,7 @@ fn killing_a_mount_during_invalidation_releases_blocked_readers() {
     });
     // A recall passes around the page of that read, but the next open invalidates the whole file.
     theirs.set_len(BYTES + 1).expect("grows");
+    theirs.set_len(BYTES).expect("shrinks");
     let path = here.clone();
     let opens = thread::spawn(move || drop(File::open(path)));
     let pid = cluster.mounts[0].daemon().pid();
