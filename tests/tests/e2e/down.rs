@@ -22,7 +22,9 @@ fn waiting_in(cluster: &Cluster, verb: &str, script: &str) -> Child {
     // A test that runs in the background inherits an ignored SIGINT.
     let mut command = Command::new("env");
     let script = script.replace('@', &cluster.path().display().to_string());
-    command.args(["--default-signal", "sh", "-c", &script]).stdout(Stdio::piped());
+    command
+        .args(["--default-signal", "sh", "-c", &script])
+        .stdout(Stdio::piped());
     let child = command.spawn().expect("starts");
     let mounts = format!("{} mounts --json", process::binary("dfs").display());
     wait::until(wait::PATIENCE, "the request to wait", || {
