@@ -3,6 +3,7 @@
 //! Other clients wait for a flush before they can read. The budget therefore starts small after each
 //! pause, and grows with the acknowledged bytes, up to the configured limit.
 
+use super::pieces::APPEND_BYTES_MAX;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::{AcquireError, Semaphore};
@@ -95,6 +96,8 @@ impl Room {
     pub(crate) fn give_back(&self, bytes: u64, delivered: u64, now: Duration) {
         let mut size = self.size.lock();
         let recent = usize::try_from(size.recent(delivered, now)).unwrap_or(usize::MAX);
+        // The first append of a period was mostly sent before it.
+        let recent = recent.saturating_sub(APPEND_BYTES_MAX);
         let wanted = recent.saturating_add(recent / 2);
         size.resize(&self.free, wanted.clamp(LEAST_BYTES, self.most));
         size.add(&self.free, usize::try_from(bytes).unwrap_or(usize::MAX));
@@ -184,7 +187,7 @@ mod tests {
         let mut upload = Upload::new();
         assert_eq!(upload.run(0, MS), 2);
         assert_eq!(upload.run(100, MS), 64, "the configured limit");
-        assert_eq!(upload.run(100, 100 * MS), 15);
+        assert_eq!(upload.run(100, 100 * MS), 13);
         assert_eq!(upload.run(30, 4000 * MS), 2, "the smallest budget");
     }
 
