@@ -338,6 +338,8 @@ async fn usurp(world: &World, place: Place, services: &Services) {
                 .await
                 .is_ok()
         {
+            // A reopened Raft ignores a handover until the leader's next heartbeat.
+            sleep(Duration::from_millis(110)).await;
             leader.trust.term.resign(services.member.id());
         }
     }
