@@ -22,10 +22,16 @@ use std::{
 /// The grace period for unknown blocks.
 const SPARED: Duration = Duration::from_secs(25);
 
-fn blocks(cluster: &Cluster, minion: usize) -> BTreeSet<OsString> {
-    let folder = cluster.minion_data(minion).join("blocks");
-    let names = fs::read_dir(folder).expect("a folder").flatten();
-    names.map(|entry| entry.file_name()).collect()
+/// The files of all replicas, each with the index of its minion.
+type Replicas = BTreeSet<(usize, OsString)>;
+
+fn replicas(cluster: &Cluster) -> Replicas {
+    let of = |minion: usize| {
+        let folder = cluster.minion_data(minion).join("blocks");
+        let names = fs::read_dir(folder).expect("a folder").flatten();
+        names.map(move |entry| (minion, entry.file_name()))
+    };
+    (0..cluster.minions.len()).flat_map(of).collect()
 }
 
 fn works(folder: &Path, name: &str) -> bool {
@@ -39,16 +45,14 @@ fn works(folder: &Path, name: &str) -> bool {
 }
 
 /// Asserts that unknown blocks get a note, survive the grace period, and are then dropped.
-fn assert_unknown_blocks_expire(cluster: &Cluster, others: &[usize], holds: &[BTreeSet<OsString>]) {
+fn assert_unknown_blocks_expire(cluster: &Cluster, unknown: &Replicas) {
     wait::until(SPARED + CATCH_UP, "unknown blocks to be dropped", || {
-        let now = Vec::from_iter(others.iter().map(|one| blocks(cluster, *one)));
-        let mut held = now.iter().zip(holds);
+        let now = replicas(cluster);
         if is_sparing(cluster) {
-            assert!(held.all(|(now, before)| now.len() >= before.len()));
+            assert!(unknown.is_subset(&now), "{unknown:?} in {now:?}");
             return false;
         }
-        // New blocks may have arrived meanwhile.
-        held.any(|(now, before)| !before.is_subset(now))
+        unknown.is_disjoint(&now)
     });
 }
 
@@ -74,7 +78,6 @@ mod waiting {
         open.write_all(&[1; 100_000]).expect("written");
         open.sync_all().expect("synced");
         let standbys = wait_standbys(&cluster);
-        let others: Vec<usize> = (0..4).filter(|one| !standbys.contains(one)).collect();
         standbys
             .iter()
             .for_each(|one| cluster.minions[*one].freeze());
@@ -92,10 +95,13 @@ mod waiting {
         fs::write(cluster.path().join("tail-small"), b"small").expect("is written");
         let gone = File::options().append(true).open(&big).expect("opens");
         let lost = fs::metadata(&big).expect("there").ino();
-        // The first mount continues in a known block if that lies on the other minions. A new mount has none.
+        // The first mount may have written to known blocks, which are not spared. A new mount has none.
+        let earlier = replicas(&cluster);
         cluster.add_mount();
         assert!(works(cluster.mounts[1].path(), "tail-block"));
-        let holds: Vec<_> = others.iter().map(|one| blocks(&cluster, *one)).collect();
+        let mut unknown = replicas(&cluster);
+        unknown.retain(|(_, name)| earlier.iter().all(|(_, known)| known != name));
+        assert!(!unknown.is_empty());
         cluster.master.kill();
         standbys.iter().for_each(|one| cluster.minions[*one].thaw());
         fs::remove_dir_all(cluster.master_data()).expect("removes");
@@ -126,7 +132,7 @@ mod waiting {
         verify(&files);
         cluster.add_mount();
         verify(&through(&cluster, 2, &files));
-        assert_unknown_blocks_expire(&cluster, &others, &holds);
+        assert_unknown_blocks_expire(&cluster, &unknown);
         verify(&files);
         cluster.end();
     }
