@@ -61,6 +61,7 @@ impl Lost {
 
     /// Starts a restored master that cannot see the standby minions.
     fn start_unaware(&mut self) {
+        self.cluster.announce(&["minion is dead"]);
         for one in &self.standbys {
             self.cluster.minions[*one].kill();
         }
