@@ -98,7 +98,8 @@ mod waiting {
         // The first mount may have written to known blocks, which are not spared. A new mount has none.
         let earlier = replicas(&cluster);
         cluster.add_mount();
-        assert!(works(cluster.mounts[1].path(), "tail-block"));
+        let in_a_block = cluster.mounts[1].path().join("tail-block");
+        pattern::write(&in_a_block, 8, 100_000).expect("is written");
         let mut unknown = replicas(&cluster);
         unknown.retain(|(_, name)| earlier.iter().all(|(_, known)| known != name));
         assert!(!unknown.is_empty());
