@@ -33,8 +33,11 @@ use tokio::time::{Instant, timeout};
 /// Maximum delay with which an abandoned change may still apply.
 const LATE_CHANGE_MAX: Duration = Duration::from_secs(120);
 
-/// Suspends the lease when a change times out or is cancelled. The change may still apply, and the
-/// master sends its author no recall. The client's next session gets one, and its next round fences it.
+/// A timed-out or cancelled change may still apply, and the master never recalls its author's cache.
+/// This guard therefore suspends the lease, except in two cases:
+///
+/// - The session has ended. The master does recall the cache of the client's next session.
+/// - A later round has begun. That round fences the request.
 struct Unanswered<'a>(&'a Master, &'a Session, u64);
 
 impl Drop for Unanswered<'_> {
