@@ -52,8 +52,12 @@ pub(crate) struct Backlog {
     journal: Journal,
     /// The lost locks with the round that has learned of them, newest first. Lock order: after `state`.
     unlocked: Mutex<VecDeque<(u64, Unlocked)>>,
-    /// The last rounds that have begun, that the master has fenced, and that are collected.
-    rounds: [AtomicU64; 3],
+    /// The last round that has begun.
+    begun: AtomicU64,
+    /// The last round that the master has fenced.
+    fenced: AtomicU64,
+    /// The last round whose dirty data is collected.
+    collected: AtomicU64,
     has_entries: AtomicBool,
     /// Counts the changes of the state.
     revision: watch::Sender<u64>,
@@ -68,15 +72,15 @@ impl Backlog {
     }
 
     pub(crate) fn round(&self) -> u64 {
-        self.rounds[0].load(SeqCst)
+        self.begun.load(SeqCst)
     }
 
     pub(crate) fn fenced(&self) -> u64 {
-        self.rounds[1].load(SeqCst)
+        self.fenced.load(SeqCst)
     }
 
     pub(crate) fn collected(&self) -> u64 {
-        self.rounds[2].load(SeqCst)
+        self.collected.load(SeqCst)
     }
 
     pub(crate) fn is_interrupted(&self) -> bool {
@@ -121,7 +125,7 @@ impl Backlog {
             if !self.is_pending() && state.adopted.is_empty() {
                 *state = State::default();
             }
-            self.rounds[0].fetch_add(1, SeqCst);
+            self.begun.fetch_add(1, SeqCst);
             state.origin.get_or_insert(origin);
             self.append(state, entries);
         });
@@ -149,7 +153,7 @@ impl Backlog {
 
     pub(crate) fn note_fenced(&self, round: u64) {
         self.update(|state| {
-            self.rounds[1].fetch_max(round, SeqCst);
+            self.fenced.fetch_max(round, SeqCst);
             state.stalls_at = Some(Instant::now() + STALL);
         });
     }
@@ -200,7 +204,7 @@ impl Backlog {
                 self.void(state, |at, _| selected[at]);
             }
             self.append(state, adopted);
-            self.rounds[2].fetch_max(round, SeqCst);
+            self.collected.fetch_max(round, SeqCst);
         });
     }
 
