@@ -103,7 +103,7 @@ impl Resumption {
 
 /// A message from a child.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Said {
+pub(super) enum ChildMessage {
     /// The boot may continue without the mount.
     Ready,
     /// A line for `systemctl status`.

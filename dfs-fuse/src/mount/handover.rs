@@ -1,6 +1,6 @@
 //! Ends a serving process so that a successor loses nothing: flushes, halts all requests, and exits.
 
-use super::channel::{Channel, Said};
+use super::channel::{Channel, ChildMessage};
 use crate::{answer::Answers, forget::Invalidator, handoff::Handoff};
 use dfs_client::{Dfs, Handover};
 use dfs_host::clock::Clock;
@@ -89,7 +89,7 @@ impl Predecessor<'_> {
             .or(Err(awaited))?
             .map_err(|error| error.to_string())?;
         handover.finish().await.map_err(|error| error.to_string())?;
-        self.supervisor.say(&Said::HandedOver(since));
+        self.supervisor.say(&ChildMessage::HandedOver(since));
         // Destructors would answer the lock waits.
         std::process::exit(0)
     }

@@ -1,7 +1,7 @@
 //! The program `dfs-fuse`: runs as a mount's supervisor, or as the child that serves it.
 
 use super::{
-    channel::{Channel, ROLE, SERVE, Said, Start, Task},
+    channel::{Channel, ChildMessage, ROLE, SERVE, Start, Task},
     error::MountError,
     options,
     serve::{self, Process},
@@ -75,7 +75,11 @@ fn run_child(supervisor: Channel) -> io::Result<ExitCode> {
             supervisor,
         };
         let ended = run_task(&process, start, files).await;
-        ended.inspect_err(|error| process.supervisor.say(&Said::Refused(error.to_string())))
+        ended.inspect_err(|error| {
+            process
+                .supervisor
+                .say(&ChildMessage::Refused(error.to_string()))
+        })
     };
     Ok(runtime::run(threads, child, MountError::is_of_settings))
 }

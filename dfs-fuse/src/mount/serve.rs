@@ -5,7 +5,7 @@
 
 use super::{
     activity,
-    channel::{Channel, Order, Point, Resumption, Said},
+    channel::{Channel, ChildMessage, Order, Point, Resumption},
     connection::Connection,
     device,
     error::MountError,
@@ -198,14 +198,14 @@ pub(super) async fn run(
         requests::record_progress(dfs.journal().clone(), answers.clone()),
     )));
     tokio::task::yield_now().await;
-    process.supervisor.say(&Said::Serving(resumption));
+    process.supervisor.say(&ChildMessage::Serving(resumption));
 
     let mut left = process.settings.stop_timeout;
     let unmounted = tokio::select! {
         result = &mut ended => Some(result),
         _ = process.shutdown.run_until_cancelled(obey(process, &parts, dir)) => None,
     };
-    process.supervisor.say(&Said::Stopping);
+    process.supervisor.say(&ChildMessage::Stopping);
     let outcome = if let Some(result) = unmounted {
         tracing::info!("{} was unmounted", dir.display());
         let panicked = |_| Err(io::Error::other("the session thread panicked"));
@@ -241,7 +241,7 @@ async fn obey(process: &Process, parts: &Parts, dir: &Path) {
     };
     while let Ok(Order::HandOver) = process.supervisor.next().await {
         let why = predecessor.hand_over(process.settings.stop_timeout).await;
-        process.supervisor.say(&Said::Refused(why));
+        process.supervisor.say(&ChildMessage::Refused(why));
     }
     if process.settings.fd_store.is_some() {
         // The next supervisor continues from the journal.

@@ -1,7 +1,7 @@
 //! Starts a new mount: connects to the master, mounts, and gives the connection to the supervisor.
 
 use super::{
-    channel::{Point, Said},
+    channel::{ChildMessage, Point},
     connection::{Connection, warn_of_request_timeouts},
     device,
     error::MountError,
@@ -87,7 +87,7 @@ pub(super) async fn mount(
     // The end of the supervisor is noticed at the next receive.
     let _ = process
         .supervisor
-        .send(&Said::Mounted(point.clone()), &files);
+        .send(&ChildMessage::Mounted(point.clone()), &files);
     Ok(Some(Serving {
         parts,
         point,
@@ -165,8 +165,8 @@ async fn await_master(
         blocking(move || Ok(point::cover(&on, &master, &options)?)).await?;
     }
     tracing::info!("{} is inaccessible until a master answers", dir.display());
-    supervisor.say(&Said::Ready);
-    supervisor.say(&Said::Status("waiting for the master".to_owned()));
+    supervisor.say(&ChildMessage::Ready);
+    supervisor.say(&ChildMessage::Status("waiting for the master".to_owned()));
     let connected = tokio::select! {
         connected = connecting => connected,
         () = uncovered(dir) => return Ok(None),
@@ -174,7 +174,7 @@ async fn await_master(
     if !matches!(connected, Ok(Some(_))) {
         prepare(settings, true).await?;
     }
-    supervisor.say(&Said::Status("".to_owned()));
+    supervisor.say(&ChildMessage::Status("".to_owned()));
     connected
 }
 
@@ -240,7 +240,7 @@ async fn connect(
             });
         }
         tracing::warn!("no master answered at {master} within {waited:?}: {why}; still trying");
-        supervisor.say(&Said::Status("waiting for the master".to_owned()));
+        supervisor.say(&ChildMessage::Status("waiting for the master".to_owned()));
         tokio::select! {
             () = sleep(Duration::from_secs(1)) => {}
             () = shutdown.cancelled() => return Ok(None),

@@ -1,7 +1,7 @@
 //! Continues the mount of a predecessor that has handed over or crashed. Never touches the mount point.
 
 use super::{
-    channel::{LOST_MAX, Point, Resumption, Said},
+    channel::{ChildMessage, LOST_MAX, Point, Resumption},
     connection::Connection,
     error::MountError,
     monitor, options,
@@ -115,7 +115,7 @@ impl<'a> Heir<'a> {
         timeout(settings.wait, self.client.check())
             .await
             .map_err(silent)??;
-        supervisor.say(&Said::Checked(version::get().to_owned(), pinned));
+        supervisor.say(&ChildMessage::Checked(version::get().to_owned(), pinned));
         supervisor.next().await?;
         Ok(())
     }

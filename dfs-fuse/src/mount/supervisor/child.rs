@@ -4,7 +4,7 @@
 //! ends either wait. A killed child can therefore not exit before a successor serves or the connection
 //! is aborted, and only /proc shows its end.
 
-use crate::mount::channel::{Channel, ROLE, SERVE, Said, Start};
+use crate::mount::channel::{Channel, ChildMessage, ROLE, SERVE, Start};
 use dfs_host::{
     clock::{Clock, SystemClock},
     procfs,
@@ -132,7 +132,7 @@ impl Child {
     }
 
     /// Returns the next message, or `None` at the child's end and after this time.
-    pub(super) fn next(&mut self, within: Duration) -> Option<(Said, Vec<File>)> {
+    pub(super) fn next(&mut self, within: Duration) -> Option<(ChildMessage, Vec<File>)> {
         let until = SystemClock.monotonic() + within;
         while !self.has_ended() {
             let left = until.saturating_sub(SystemClock.monotonic());

@@ -4,7 +4,7 @@ use super::{
     child::{Child, EXIT_WAIT, WATCH_INTERVAL, same_line},
     state::{Phase, Supervisor, answer},
 };
-use crate::mount::channel::{Order, Said, Start, Task};
+use crate::mount::channel::{ChildMessage, Order, Start, Task};
 use dfs_host::{
     clock::{Clock, SystemClock},
     settings::{Pinned, WRONG},
@@ -84,7 +84,7 @@ impl Supervisor {
         let ((to, settings), since) = handed.inspect_err(|_| _ = successor.end())?;
         successor.channel.say(&Order::Go);
         self.child = successor;
-        let Some((Said::Serving(resumption), _)) = self
+        let Some((ChildMessage::Serving(resumption), _)) = self
             .child
             .next(self.settings.op_timeout.unwrap_or(START_MAX) + MARGIN)
         else {
@@ -109,18 +109,18 @@ impl Supervisor {
     /// Returns the version and the settings of a successor that is ready.
     fn check(&mut self, successor: &mut Child) -> Result<(String, Pinned), String> {
         let until = SystemClock.monotonic() + self.settings.wait + MARGIN;
-        let mut said = None;
-        while said.is_none() && !successor.has_ended() && SystemClock.monotonic() < until {
+        let mut message = None;
+        while message.is_none() && !successor.has_ended() && SystemClock.monotonic() < until {
             // Programs wait from now on, until the loop has replaced the child.
             if self.child.is_gone() {
                 return Err(CRASHED.to_owned());
             }
-            said = successor.next(WATCH_INTERVAL);
+            message = successor.next(WATCH_INTERVAL);
         }
         let program = &self.state.program;
-        match said {
-            Some((Said::Checked(version, settings), _)) => Ok((version, settings)),
-            Some((Said::Refused(why), _)) => Err(why),
+        match message {
+            Some((ChildMessage::Checked(version, settings), _)) => Ok((version, settings)),
+            Some((ChildMessage::Refused(why), _)) => Err(why),
             _ if successor.end() && successor.code(false) == Some(WRONG) => {
                 let checked = same_line(program)
                     .arg("--check-config")
@@ -143,9 +143,9 @@ impl Supervisor {
     pub(super) fn hand_over(&mut self) -> Result<Duration, String> {
         self.child.channel.say(&Order::HandOver);
         match self.child.next(self.settings.stop_timeout + EXIT_WAIT) {
-            Some((Said::HandedOver(since), _)) if self.child.end() => Ok(since),
-            Some((Said::Refused(why), _)) => Err(why),
-            Some((Said::Stopping, _)) => {
+            Some((ChildMessage::HandedOver(since), _)) if self.child.end() => Ok(since),
+            Some((ChildMessage::Refused(why), _)) => Err(why),
+            Some((ChildMessage::Stopping, _)) => {
                 (self.phase, self.listener) = (Phase::Stopping, None);
                 Err("it is being unmounted".to_owned())
             }

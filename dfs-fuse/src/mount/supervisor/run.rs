@@ -6,7 +6,7 @@ use super::{
     store::is_connected,
 };
 use crate::mount::{
-    channel::{Point, Said, Task},
+    channel::{ChildMessage, Point, Task},
     device,
 };
 use dfs_host::{
@@ -58,7 +58,7 @@ impl Supervisor {
                     .child
                     .next(Duration::ZERO)
                     .into_iter()
-                    .for_each(|said| self.hear(said)),
+                    .for_each(|message| self.hear(message)),
                 Some(1) if self.pass_signal()? => return Ok(INTERRUPTED),
                 Some(2) => self.accept(),
                 _ => self.child.reap(true),
@@ -75,11 +75,11 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn hear(&mut self, (said, files): (Said, Vec<File>)) {
-        match said {
-            Said::Ready => notify::ready(),
-            Said::Status(line) => notify::status(&line),
-            Said::Mounted(point) => {
+    pub(super) fn hear(&mut self, (message, files): (ChildMessage, Vec<File>)) {
+        match message {
+            ChildMessage::Ready => notify::ready(),
+            ChildMessage::Status(line) => notify::status(&line),
+            ChildMessage::Mounted(point) => {
                 let name = format!("{}{}", reload_names(&point.device), process::id());
                 let listener = SocketAddr::from_abstract_name(name)
                     .and_then(|name| UnixListener::bind_addr(&name));
@@ -89,16 +89,16 @@ impl Supervisor {
                 (self.state.point, self.files) = (Some(point), files);
                 self.put();
             }
-            Said::Serving(resumption) => {
+            ChildMessage::Serving(resumption) => {
                 resumption.add_to(&mut self.state.lineage);
                 self.phase = Phase::Serving;
                 notify::ready();
             }
-            Said::Stopping => {
+            ChildMessage::Stopping => {
                 (self.phase, self.listener) = (Phase::Stopping, None);
                 notify::stopping();
             }
-            Said::Checked(..) | Said::Refused(_) | Said::HandedOver(_) => {}
+            ChildMessage::Checked(..) | ChildMessage::Refused(_) | ChildMessage::HandedOver(_) => {}
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::child::{Child, same_line};
 use crate::{
-    mount::channel::{Channel, Point, ROLE, SUPERVISE, Said, Start, Task},
+    mount::channel::{Channel, ChildMessage, Point, ROLE, SUPERVISE, Start, Task},
     settings::Settings,
 };
 use dfs_host::settings::Pinned;
@@ -165,7 +165,7 @@ impl Supervisor {
             leaving: None,
         };
         if let Some((point, files)) = left {
-            supervisor.hear((Said::Mounted(point), files));
+            supervisor.hear((ChildMessage::Mounted(point), files));
         }
         Ok(supervisor)
     }
