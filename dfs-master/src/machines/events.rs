@@ -174,7 +174,7 @@ pub(crate) async fn record(leader: &Leader, status: &Status) -> Result<(), FsErr
             String::new(),
         );
     }
-    if cold::Scene::of(&leader.repair)?.gives_notice() {
+    if cold::PlacementInputs::of(&leader.repair)?.gives_notice() {
         let text = "The disks are half full, so cold data will be coded; see `dfs cold show`.";
         now.add(
             cold::NOTICE.0,

@@ -1,7 +1,7 @@
 //! Re-replicates under-replicated blocks and drops surplus replicas.
 
 use super::{
-    cold::{Scene, upkeep::Upkeep},
+    cold::{PlacementInputs, upkeep::Upkeep},
     replica_plan::{MOVED, ReplicaPlan, replica_plan},
     state::{PAGE, Repair, STEPS_MAX},
     survey::Use,
@@ -36,14 +36,19 @@ pub(super) struct Found {
 
 impl Found {
     /// Plans the repair of a page of blocks.
-    fn look(&mut self, repair: &Repair, page: &[Form], scene: &Scene<'_>) -> Result<(), FsError> {
+    fn look(
+        &mut self,
+        repair: &Repair,
+        page: &[Form],
+        inputs: &PlacementInputs<'_>,
+    ) -> Result<(), FsError> {
         for form @ Form { block, row, stripe } in page {
             let wants_copies = match stripe {
-                Some(stripe) => self.upkeep.look(scene, form, stripe)?,
+                Some(stripe) => self.upkeep.look(inputs, form, stripe)?,
                 None => true,
             };
             let replica_plan = if wants_copies {
-                plan(repair, form, scene)
+                plan(repair, form, inputs)
             } else {
                 ReplicaPlan::Nothing
             };
@@ -69,7 +74,7 @@ impl Found {
     }
 
     /// Logs the surplus replicas and orders the deletions.
-    async fn act(self, repair: &Repair, scene: &Scene<'_>) -> Result<(), FsError> {
+    async fn act(self, repair: &Repair, inputs: &PlacementInputs<'_>) -> Result<(), FsError> {
         let Found {
             upkeep,
             give_up,
@@ -90,20 +95,20 @@ impl Found {
                 repair.act(Act::Replicas(gone)).await?;
             }
         }
-        upkeep.act(scene).await
+        upkeep.act(inputs).await
     }
 }
 
 /// The next step for a block's copies. Beside a stripe, they only grow, and only into spare room.
-fn plan(repair: &Repair, form: &Form, scene: &Scene<'_>) -> ReplicaPlan {
-    let (minions, wanted) = &scene.for_copies;
+fn plan(repair: &Repair, form: &Form, inputs: &PlacementInputs<'_>) -> ReplicaPlan {
+    let (minions, wanted) = &inputs.for_copies;
     let damaged = |minion| repair.replicas.is_damaged(form.block, minion);
     match replica_plan(&form.row, *wanted, minions, damaged) {
         plan if form.stripe.is_none() => plan,
         ReplicaPlan::Copy { mut to, .. } => {
             // A minion's figures lack its running copies.
             to.retain(|minion| {
-                scene.spares_room(*minion, form) && !repair.jobs.lock().is_copying(*minion)
+                inputs.spares_room(*minion, form) && !repair.jobs.lock().is_copying(*minion)
             });
             match to.is_empty() {
                 true => ReplicaPlan::Nothing,
@@ -163,17 +168,17 @@ pub(crate) async fn advance_copies(repair: &Repair) -> Result<(), FsError> {
     if next.is_empty() {
         return Ok(());
     }
-    let scene = Scene::of(repair)?;
+    let inputs = PlacementInputs::of(repair)?;
     let mut settled = false;
     for block in next {
         if block.is_shard() {
-            scene.rebuild(block).await?;
+            inputs.rebuild(block).await?;
             continue;
         }
         let form = form(&repair.reader.view_tables(), block)?;
         let found = match &form {
-            Some(form) if form.stripe.is_none() || scene.wants_copies(form)? => {
-                plan(repair, form, &scene)
+            Some(form) if form.stripe.is_none() || inputs.wants_copies(form)? => {
+                plan(repair, form, &inputs)
             }
             _ => ReplicaPlan::Nothing,
         };
@@ -224,9 +229,9 @@ fn order(
 
 /// Counts the replicas of the next blocks, and plans the steps that they need.
 pub(crate) async fn survey(repair: &Repair) -> Result<(), FsError> {
-    let scene = Scene::of(repair)?;
+    let inputs = PlacementInputs::of(repair)?;
     let stay = repair.minions.roster.lock().staying();
-    let copies = (scene.for_copies.1.copies, stay);
+    let copies = (inputs.for_copies.1.copies, stay);
     let mut found = Found::default();
     for _ in 0..STEPS_MAX {
         let after = repair.replicas.survey.lock().after.unwrap_or(BlockId(0));
@@ -252,13 +257,13 @@ pub(crate) async fn survey(repair: &Repair) -> Result<(), FsError> {
             .survey
             .lock()
             .page(&page, copies, there, use_of);
-        found.look(repair, &page, &scene)?;
+        found.look(repair, &page, &inputs)?;
         if page.is_empty() {
             break;
         }
     }
     let mut after = repair.replicas.survey.lock().after_spare;
-    found.upkeep.look_at_spares(&scene, &mut after)?;
+    found.upkeep.look_at_spares(&inputs, &mut after)?;
     repair.replicas.survey.lock().after_spare = after;
-    found.act(repair, &scene).await
+    found.act(repair, &inputs).await
 }

@@ -1,8 +1,8 @@
 //! Decides which blocks should change their form, and scans all blocks for them.
 
 use super::{
+    placement_inputs::PlacementInputs,
     plan::Step,
-    scene::Scene,
     state::{Census, Reason},
 };
 use crate::repair::{
@@ -56,7 +56,7 @@ pub(super) enum Wish {
     Cramped,
 }
 
-impl Scene<'_> {
+impl PlacementInputs<'_> {
     /// The age from which blocks without a rule are cold, if any is.
     pub(super) fn age_min(&self) -> Option<Duration> {
         let has_begun = self.settings.auto_from.is_some();
@@ -236,18 +236,18 @@ pub(crate) struct Choice {
 impl Choice {
     /// Runs one tick's share.
     pub(crate) async fn step(&mut self, repair: &Repair) -> Result<(), FsError> {
-        let scene = Scene::of(repair)?;
-        announce(&scene).await?;
-        if scene.settings == Default::default()
+        let inputs = PlacementInputs::of(repair)?;
+        announce(&inputs).await?;
+        if inputs.settings == Default::default()
             && !repair.reader.view_tables().any(all::stripes().prefix())?
         {
             let mut cold = repair.cold.lock();
             (cold.census, cold.is_counted) = (Census::default(), true);
             return Ok(());
         }
-        self.walk(&scene)?;
+        self.walk(&inputs)?;
         if self.after.is_none() {
-            self.is_walked = repair.cold.lock().walk.0.rules == scene.settings.rules;
+            self.is_walked = repair.cold.lock().walk.0.rules == inputs.settings.rules;
         }
         let page = cold::forms(
             &repair.reader.view_tables(),
@@ -255,7 +255,7 @@ impl Choice {
             PAGE,
         )?;
         for form in &page {
-            self.count(&scene, form)?;
+            self.count(&inputs, form)?;
         }
         self.after = page.get(PAGE - 1).map(|form| form.block);
         if self.after.is_none() {
@@ -265,8 +265,8 @@ impl Choice {
         Ok(())
     }
 
-    fn walk(&mut self, scene: &Scene<'_>) -> Result<(), FsError> {
-        let (repair, rules) = (scene.repair, &scene.settings.rules);
+    fn walk(&mut self, inputs: &PlacementInputs<'_>) -> Result<(), FsError> {
+        let (repair, rules) = (inputs.repair, &inputs.settings.rules);
         let applied = repair.reader.applied();
         let view = repair.reader.view_tables();
         let (mut walk, last) = match self.walk.take() {
@@ -296,24 +296,24 @@ impl Choice {
         Ok(())
     }
 
-    fn count(&mut self, scene: &Scene<'_>, form: &Form) -> Result<(), FsError> {
-        let (census, wish) = (&mut self.census, scene.wish(form)?);
+    fn count(&mut self, inputs: &PlacementInputs<'_>, form: &Form) -> Result<(), FsError> {
+        let (census, wish) = (&mut self.census, inputs.wish(form)?);
         if let Wish::Code(reason, _) = wish {
-            scene.repair.cold.lock().enqueue(reason, form.block);
+            inputs.repair.cold.lock().enqueue(reason, form.block);
         }
         if wish != Wish::Stay {
-            census.due_bytes += scene.kept_bytes(form)?;
+            census.due_bytes += inputs.kept_bytes(form)?;
         }
         census.cramped += u64::from(wish == Wish::Cramped);
         let can_copy = |one: &RepairMinion| {
-            scene.spares_room(one.minion, form)
+            inputs.spares_room(one.minion, form)
                 && form.row.counting().all(|(of, _)| *of != one.minion)
         };
         census.lacks_room |= wish == Wish::Copies
-            && !scene.minions.iter().any(can_copy)
-            && form.row.whole() < scene.copies(&form.row);
+            && !inputs.minions.iter().any(can_copy)
+            && form.row.whole() < inputs.copies(&form.row);
         if let Some(StripeRow { outline, .. }) = &form.stripe {
-            let (shape, bytes) = (outline.shape, scene.kept_bytes(form)?);
+            let (shape, bytes) = (outline.shape, inputs.kept_bytes(form)?);
             let all = census.shapes.entry(shape).or_insert(ShapeStatus {
                 shape,
                 file_bytes: 0,
@@ -322,12 +322,12 @@ impl Choice {
             });
             all.file_bytes += bytes;
             all.stored_bytes += outline.stored_bytes();
-            all.copied_bytes += bytes * scene.copies(&form.row) as u64;
+            all.copied_bytes += bytes * inputs.copies(&form.row) as u64;
             census.doubled += u64::from(
                 form.row
                     .replicas
                     .iter()
-                    .any(|(minion, _)| scene.serves(*minion)),
+                    .any(|(minion, _)| inputs.serves(*minion)),
             );
         }
         Ok(())
@@ -335,15 +335,15 @@ impl Choice {
 }
 
 /// Begins the default `auto` once its notice has run out.
-async fn announce(scene: &Scene<'_>) -> Result<(), FsError> {
-    if !scene.gives_notice() || !scene.outdated.is_empty() || scene.require_masters().is_err() {
+async fn announce(inputs: &PlacementInputs<'_>) -> Result<(), FsError> {
+    if !inputs.gives_notice() || !inputs.outdated.is_empty() || inputs.require_masters().is_err() {
         return Ok(());
     }
-    match scene
+    match inputs
         .beginning()?
-        .filter(|from| *from <= scene.repair.proposer.now())
+        .filter(|from| *from <= inputs.repair.proposer.now())
     {
-        Some(from) => scene.log(ColdChange::Announce(from)).await,
+        Some(from) => inputs.log(ColdChange::Announce(from)).await,
         None => Ok(()),
     }
 }

@@ -4,7 +4,7 @@
 
 use super::{
     choice::{FILLS, Wish},
-    scene::Scene,
+    placement_inputs::PlacementInputs,
     state::{Conversion, Reason, Stage},
 };
 use crate::repair::state::Repair;
@@ -41,21 +41,21 @@ pub(crate) async fn advance_conversions(repair: &Repair) -> Result<(), FsError> 
     if running.is_empty() && queued.is_empty() {
         return Ok(());
     }
-    let scene = Scene::of(repair)?;
+    let inputs = PlacementInputs::of(repair)?;
     for (stripe, conversion) in running {
-        if !advance(&scene, stripe, &conversion).await? {
+        if !advance(&inputs, stripe, &conversion).await? {
             end(repair, stripe, true);
         }
     }
     for entry in queued {
-        if start(&scene, entry.1).await? {
+        if start(&inputs, entry.1).await? {
             repair.cold.lock().queue.remove(&entry);
         }
     }
     Ok(())
 }
 
-impl Scene<'_> {
+impl PlacementInputs<'_> {
     /// The reason why no block gets a stripe for this reason now, as a clause.
     pub(super) fn obstacle(&self, reason: Reason) -> Option<String> {
         let is_optional = reason != Reason::Needed;
@@ -132,28 +132,28 @@ fn coding(repair: &Repair, form: &Form) -> Result<Option<Coding>, FsError> {
 }
 
 /// Returns whether the block leaves the queue. The scan brings it back if it is still due.
-async fn start(scene: &Scene<'_>, block: BlockId) -> Result<bool, FsError> {
-    let (repair, now) = (scene.repair, scene.repair.now());
+async fn start(inputs: &PlacementInputs<'_>, block: BlockId) -> Result<bool, FsError> {
+    let (repair, now) = (inputs.repair, inputs.repair.now());
     let form = cold::form(&repair.reader.view_tables(), block)?;
     let attempts = repair.cold.lock().attempts(block, now);
     let Some((form, attempts)) = form.zip(attempts) else {
         return Ok(true);
     };
-    let (Wish::Code(reason, shape), Some(coding)) = (scene.wish(&form)?, coding(repair, &form)?)
+    let (Wish::Code(reason, shape), Some(coding)) = (inputs.wish(&form)?, coding(repair, &form)?)
     else {
         return Ok(true);
     };
     let is_changing =
         repair.reader.has_pending_punch(block)? || repair.jobs.lock().is_compaction_source(block);
-    let mut readers = scene.readers(&form);
+    let mut readers = inputs.readers(&form);
     if is_changing
         || readers.is_empty()
-        || scene.obstacle(reason).is_some()
-        || reason == Reason::Cold && !scene.is_complete(&form)
+        || inputs.obstacle(reason).is_some()
+        || reason == Reason::Cold && !inputs.is_complete(&form)
     {
         return Ok(true);
     }
-    let can_wait = reason != Reason::Needed && !scene.is_short && scene.fill < FILLS[1];
+    let can_wait = reason != Reason::Needed && !inputs.is_short && inputs.fill < FILLS[1];
     if can_wait && repair.cold.lock().pace.waits(now) {
         return Ok(false);
     }
@@ -162,11 +162,11 @@ async fn start(scene: &Scene<'_>, block: BlockId) -> Result<bool, FsError> {
     readers.rotate_left(turn);
     let is_idle = |minion: &MinionId| !repair.cold.lock().encodes(*minion);
     // Compression may make the shards fit where the block's share would not.
-    let room = (scene.kept_bytes(&form)? / u64::from(shape.data))
+    let room = (inputs.kept_bytes(&form)? / u64::from(shape.data))
         .min(u64::from(coding.length) / 4 + (1 << 20));
     let (Some(encoder), Some(_)) = (
         readers.into_iter().find(is_idle),
-        scene.holders(&form, shape, room, None),
+        inputs.holders(&form, shape, room, None),
     ) else {
         return Ok(repair.cold.lock().conversions.is_empty());
     };
@@ -184,7 +184,7 @@ async fn start(scene: &Scene<'_>, block: BlockId) -> Result<bool, FsError> {
         stage: Stage::Encoding,
         since: now,
     };
-    let minions = scene.minions.len();
+    let minions = inputs.minions.len();
     (repair.cold.lock().pace).note_start(coding.length, minions, now);
     repair.cold.lock().conversions.insert(stripe, conversion);
     let orders = vec![(encoder, stripe.whole(), Task::Encode(coding, shape))];
@@ -221,11 +221,11 @@ fn end(repair: &Repair, stripe: StripeId, has_failed: bool) {
 
 /// Returns whether the conversion has not failed.
 async fn advance(
-    scene: &Scene<'_>,
+    inputs: &PlacementInputs<'_>,
     id: StripeId,
     conversion: &Conversion,
 ) -> Result<bool, FsError> {
-    let repair = scene.repair;
+    let repair = inputs.repair;
     let form = cold::form(&repair.reader.view_tables(), conversion.block)?;
     let is_stuck = repair.now() > conversion.since + BLOCK_COPY_AWAITED
         || conversion
@@ -244,14 +244,14 @@ async fn advance(
     };
     let stripe = || repair.reader.view_tables().row::<StripeRow>(id);
     let is_complete = |stripe: Option<StripeRow>| {
-        stripe.is_some_and(|row| scene.health(&row).is_complete(scene.tolerance(&form.row)))
+        stripe.is_some_and(|row| inputs.health(&row).is_complete(inputs.tolerance(&form.row)))
     };
     match conversion.stage {
         Stage::Encoding | Stage::Verifying(_) => Ok(true),
-        Stage::Encoded(outline) => place(scene, &form, conversion, outline).await,
+        Stage::Encoded(outline) => place(inputs, &form, conversion, outline).await,
         Stage::Placing if is_complete(stripe()?) => {
             // Another minion's form of the block exposes the faults of the encoder and of its copy.
-            let readers = scene.readers(&form);
+            let readers = inputs.readers(&form);
             let load = |minion: &MinionId| {
                 repair
                     .cold
@@ -279,7 +279,7 @@ async fn advance(
         // The last result may still be on its way into the log.
         Stage::Placing => Ok(repair.now() < conversion.since + repair.host.settings.dead_after),
         Stage::Verified if is_complete(stripe()?) => {
-            scene.log(ColdChange::Switch(id, conversion.wants)).await?;
+            inputs.log(ColdChange::Switch(id, conversion.wants)).await?;
             let is_switched = repair
                 .reader
                 .block(form.block)?
@@ -294,20 +294,20 @@ async fn advance(
 
 /// Logs the stripe and orders its shards, unless it saves less than an eighth.
 async fn place(
-    scene: &Scene<'_>,
+    inputs: &PlacementInputs<'_>,
     form: &Form,
     conversion: &Conversion,
     outline: Outline,
 ) -> Result<bool, FsError> {
-    let (repair, id, shape) = (scene.repair, outline.stripe, conversion.shape);
-    let copies = u32::try_from(scene.copies(&form.row)).unwrap_or(u32::MAX);
+    let (repair, id, shape) = (inputs.repair, outline.stripe, conversion.shape);
+    let copies = u32::try_from(inputs.copies(&form.row)).unwrap_or(u32::MAX);
     if (outline.block, Some(outline.length), outline.shape)
         != (form.block, form.row.sealed(), shape)
     {
         return Ok(false);
     }
     if outline.stored_bytes() * 8 > outline.kept_bytes() * u64::from(copies) * 7 {
-        scene
+        inputs
             .log(ColdChange::Decline(
                 form.block,
                 DeclinedRow { shape, copies },
@@ -317,19 +317,19 @@ async fn place(
         return Ok(true);
     }
     let room = u64::from(outline.shard_bytes);
-    let Some(holders) = scene
+    let Some(holders) = inputs
         .holders(form, shape, room, Some(id))
         .filter(|_| outline.is_valid())
     else {
         return Ok(false);
     };
-    scene.log(ColdChange::Begin(outline)).await?;
+    inputs.log(ColdChange::Begin(outline)).await?;
     if let Some(conversion) = repair.cold.lock().conversions.get_mut(&id) {
         conversion.room = room;
     }
     let task = Task::Rebuild {
         length: outline.shard_bytes,
-        urgent: scene.is_short,
+        urgent: inputs.is_short,
     };
     let orders = (0..)
         .zip(holders)
@@ -383,7 +383,7 @@ async fn adopt(
         outline.is_valid() && outline.stripe == id && index < outline.shape.shards()
     }) {
         Some(outline) => {
-            Scene::of(repair)?
+            PlacementInputs::of(repair)?
                 .log(ColdChange::Adopt(outline, index, minion))
                 .await
         }

@@ -1,6 +1,6 @@
 //! The calls about cold data: a minion's request for a plan, and the administrator's settings.
 
-use super::{scene::Scene, shape::racks, state::Stage};
+use super::{placement_inputs::PlacementInputs, shape::racks, state::Stage};
 use crate::{leadership::paths, repair::state::Repair};
 use bytes::Bytes;
 use dfs_meta::{
@@ -88,8 +88,8 @@ pub(crate) async fn set(repair: &Repair, setting: ColdSetting) -> Result<(), FsE
         // The directory may still be a mount's deferred change.
         repair.sessions.drain_all().await?;
     }
-    let scene = Scene::of(repair)?;
-    let (racks, copies) = (racks(&scene.minions), scene.for_copies.1.copies);
+    let inputs = PlacementInputs::of(repair)?;
+    let (racks, copies) = (racks(&inputs.minions), inputs.for_copies.1.copies);
     let refusal = match setting {
         ColdSetting::RackLosses(Some(losses)) if losses as usize >= racks.max(1) => Some(format!(
             "no data survives the loss of {losses} of {racks} racks; a minion's `rack` names its rack"
@@ -97,14 +97,14 @@ pub(crate) async fn set(repair: &Repair, setting: ColdSetting) -> Result<(), FsE
         ColdSetting::RackLosses(Some(losses)) if losses as usize >= copies => Some(format!(
             "{copies} copies survive no {losses} losses of any kind; raise the copies first"
         )),
-        ColdSetting::Rule(_, Some(ColdRule::Now)) => scene
+        ColdSetting::Rule(_, Some(ColdRule::Now)) => inputs
             .outdated
             .first()
             .map(|host| format!("the minion on {host} runs an earlier release; upgrade it first")),
         _ => None,
     };
     refusal.map_or(Ok(()), |why| Err(FsError::Invalid(why)))?;
-    scene.log(ColdChange::Set(setting)).await?;
+    inputs.log(ColdChange::Set(setting)).await?;
     repair.cold.lock().is_counted = false;
     repair.space.grants.lock().shortage.hope();
     tracing::info!(?setting, "a setting of cold data was changed");
@@ -113,7 +113,7 @@ pub(crate) async fn set(repair: &Repair, setting: ColdSetting) -> Result<(), FsE
 
 /// The directories with a rule.
 pub(crate) async fn rules(repair: &Repair) -> Result<Vec<(Bytes, ColdRule)>, FsError> {
-    let rules = Scene::of(repair)?.settings.rules;
+    let rules = PlacementInputs::of(repair)?.settings.rules;
     let paths = paths::of_directories(repair, rules.keys().copied().collect()).await?;
     let mut all = Vec::from_iter(
         paths

@@ -2,7 +2,7 @@
 
 use super::{
     choice::{FILLS, GROWTH_FILL_MAX},
-    scene::Scene,
+    placement_inputs::PlacementInputs,
     state::Reason,
 };
 use crate::repair::state::{PAGE, Repair};
@@ -20,11 +20,11 @@ const MISMATCH_TERM: Duration = Duration::from_secs(24 * 3600);
 
 /// The form of the data, as of the last scan.
 pub(crate) fn status(repair: &Repair) -> Result<ColdStatus, FsError> {
-    let scene = Scene::of(repair)?;
-    let shape = scene
-        .shape(scene.for_copies.1.copies)
+    let inputs = PlacementInputs::of(repair)?;
+    let shape = inputs
+        .shape(inputs.for_copies.1.copies)
         .1
-        .filter(|_| scene.awaited().is_none());
+        .filter(|_| inputs.awaited().is_none());
     let lacks_room = repair.cold.lock().census.lacks_room.then(|| {
         format!(
             "stripes become copies only below {} % full: add disks, or remove a `--cold never` or a high `--copies` of `dfs policy list`",
@@ -35,8 +35,8 @@ pub(crate) fn status(repair: &Repair) -> Result<ColdStatus, FsError> {
         .is_none()
         .then(|| "too few minions have space for a stripe".to_owned());
     let obstacle = lacks_room
-        .or(idleness(&scene)?)
-        .or_else(|| scene.obstacle(Reason::Cold))
+        .or(idleness(&inputs)?)
+        .or_else(|| inputs.obstacle(Reason::Cold))
         .or(no_shape);
     let spares = cold::spares(&repair.reader.view_tables(), StripeId(0), PAGE)?;
     let cold = repair.cold.lock();
@@ -45,8 +45,8 @@ pub(crate) fn status(repair: &Repair) -> Result<ColdStatus, FsError> {
         .filter(|one| !cold.conversions.contains_key(&one.outline.stripe))
         .count();
     Ok(ColdStatus {
-        after: scene.settings.after,
-        rack_losses: scene.settings.rack_losses,
+        after: inputs.settings.after,
+        rack_losses: inputs.settings.rack_losses,
         shapes: cold.census.shapes.values().copied().collect(),
         due_bytes: cold.census.due_bytes,
         under_way: (cold.conversions.len() + spares) as u64 + cold.census.doubled,
@@ -58,9 +58,9 @@ pub(crate) fn status(repair: &Repair) -> Result<ColdStatus, FsError> {
 }
 
 /// The reason why the settings make no block cold.
-fn idleness(scene: &Scene<'_>) -> Result<Option<String>, FsError> {
-    if scene.age_min().is_some()
-        || scene
+fn idleness(inputs: &PlacementInputs<'_>) -> Result<Option<String>, FsError> {
+    if inputs.age_min().is_some()
+        || inputs
             .settings
             .rules
             .values()
@@ -68,10 +68,10 @@ fn idleness(scene: &Scene<'_>) -> Result<Option<String>, FsError> {
     {
         return Ok(None);
     }
-    let (now, fill) = (scene.repair.proposer.now(), scene.fill / 10);
-    Ok(match (scene.settings.after, scene.beginning()?) {
+    let (now, fill) = (inputs.repair.proposer.now(), inputs.fill / 10);
+    Ok(match (inputs.settings.after, inputs.beginning()?) {
         (ColdAfter::Never, _) => Some("`dfs cold after never` is set".to_owned()),
-        _ if scene.fill <= FILLS[0] => Some(format!("the disks are {fill} % full, and coding begins above {} %", FILLS[0] / 10)),
+        _ if inputs.fill <= FILLS[0] => Some(format!("the disks are {fill} % full, and coding begins above {} %", FILLS[0] / 10)),
         (_, from) => from.filter(|from| now < *from).map(|from| {
             format!(
                 "coding begins in {}, or with `dfs cold after auto`; that ends the way back to 0.2.0",

@@ -1,6 +1,6 @@
 //! Keeps current stripes whole, and drops or revives the forms that a block has beside its own.
 
-use super::{choice::Wish, plan::Step, scene::Scene};
+use super::{choice::Wish, placement_inputs::PlacementInputs, plan::Step};
 use crate::repair::{garbage::grace_ago, state::PAGE};
 use dfs_meta::{
     cold::{self, ColdChange, Form},
@@ -33,7 +33,7 @@ pub(crate) struct Upkeep {
     drops: Vec<(BlockId, MinionId, u32, Option<BlockId>)>,
 }
 
-impl Scene<'_> {
+impl PlacementInputs<'_> {
     /// Whether readers have had time to learn of the stripe's last change of role.
     fn is_past_grace(&self, stripe: &StripeRow) -> bool {
         grace_ago(self.repair).is_some_and(|moments| is_due(stripe.since, moments))
@@ -95,18 +95,18 @@ impl Upkeep {
     /// Plans the steps of a coded block. Returns whether it should get copies.
     pub(crate) fn look(
         &mut self,
-        scene: &Scene<'_>,
+        inputs: &PlacementInputs<'_>,
         form: &Form,
         stripe: &StripeRow,
     ) -> Result<bool, FsError> {
         let (id, placement, health) = (
             stripe.outline.stripe,
             stripe.placement,
-            scene.health(stripe),
+            inputs.health(stripe),
         );
-        match health.step(scene.tolerance(&form.row)) {
+        match health.step(inputs.tolerance(&form.row)) {
             Step::Rebuild { index, left, .. } => {
-                scene.repair.jobs.lock().want_copy(id.shard(index), left)
+                inputs.repair.jobs.lock().want_copy(id.shard(index), left)
             }
             Step::GiveUp(index, minion) => {
                 self.news
@@ -121,27 +121,27 @@ impl Upkeep {
             }
             Step::Nothing | Step::Narrow | Step::Recode => {}
         }
-        let (wants_copies, good) = (scene.wants_copies(form)?, scene.good_copies(form));
+        let (wants_copies, good) = (inputs.wants_copies(form)?, inputs.good_copies(form));
         if form.row.replicas.is_empty() {
             return Ok(wants_copies);
         }
         let is_unfit = !stripe.is_verified || !health.may_be_readable();
-        if is_unfit && !good.is_empty() || wants_copies && good.len() >= scene.copies(&form.row) {
+        if is_unfit && !good.is_empty() || wants_copies && good.len() >= inputs.copies(&form.row) {
             self.changes.push(ColdChange::Restore(form.block));
-        } else if !wants_copies && scene.is_complete(form) && scene.is_past_grace(stripe) {
-            self.release(scene, form, stripe.is_verified);
+        } else if !wants_copies && inputs.is_complete(form) && inputs.is_past_grace(stripe) {
+            self.release(inputs, form, stripe.is_verified);
         }
         Ok(wants_copies)
     }
 
     /// Gives up a coded block's copies, and then drops them. Those of a dead minion wait for its return.
-    fn release(&mut self, scene: &Scene<'_>, form: &Form, is_verified: bool) {
+    fn release(&mut self, inputs: &PlacementInputs<'_>, form: &Form, is_verified: bool) {
         let (block, placement) = (form.block, form.row.placement);
         let reachable = form
             .row
             .replicas
             .iter()
-            .filter(|(minion, _)| scene.serves(*minion) || scene.minion(*minion).is_none());
+            .filter(|(minion, _)| inputs.serves(*minion) || inputs.minion(*minion).is_none());
         let (lost, whole): (Vec<_>, Vec<_>) =
             reachable.partition(|(_, health)| *health == ReplicaHealth::Lost);
         if is_verified && !whole.is_empty() {
@@ -160,10 +160,10 @@ impl Upkeep {
     /// Plans the steps of the next spare stripes.
     pub(crate) fn look_at_spares(
         &mut self,
-        scene: &Scene<'_>,
+        inputs: &PlacementInputs<'_>,
         after: &mut Option<StripeId>,
     ) -> Result<(), FsError> {
-        let repair = scene.repair;
+        let repair = inputs.repair;
         let page = cold::spares(
             &repair.reader.view_tables(),
             after.unwrap_or(StripeId(0)),
@@ -181,15 +181,15 @@ impl Upkeep {
                 );
             } else if !repair.cold.lock().conversions.contains_key(&id) {
                 let form = cold::form(&repair.reader.view_tables(), stripe.outline.block)?;
-                self.changes.extend(fate(scene, &stripe, form));
+                self.changes.extend(fate(inputs, &stripe, form));
             }
         }
         Ok(())
     }
 
     /// Logs the changes, and orders the deletions (N10).
-    pub(crate) async fn act(mut self, scene: &Scene<'_>) -> Result<(), FsError> {
-        let repair = scene.repair;
+    pub(crate) async fn act(mut self, inputs: &PlacementInputs<'_>) -> Result<(), FsError> {
+        let repair = inputs.repair;
         // Masters with unequal settings disagree about completeness.
         if repair.host.has_unequal_settings() {
             self.changes
@@ -200,12 +200,12 @@ impl Upkeep {
         self.news.truncate(DROPPED_MAX);
         for change in self.changes.into_iter().take(CHANGES_MAX) {
             tracing::debug!(?change, "changing the form of a block");
-            scene.log(change).await?;
+            inputs.log(change).await?;
         }
         if !self.drops.is_empty() {
             repair.settled().await?;
             if repair.standby.wait_for_standby().await {
-                order_drops(&Scene::of(repair)?, &self.drops, &mut self.news)?;
+                order_drops(&PlacementInputs::of(repair)?, &self.drops, &mut self.news)?;
             }
         }
         repair.log_news(self.news).await
@@ -213,8 +213,12 @@ impl Upkeep {
 }
 
 /// Decides about a spare stripe that no conversion is building.
-fn fate(scene: &Scene<'_>, stripe: &StripeRow, form: Option<Form>) -> Option<ColdChange> {
-    let (repair, id, health) = (scene.repair, stripe.outline.stripe, scene.health(stripe));
+fn fate(
+    inputs: &PlacementInputs<'_>,
+    stripe: &StripeRow,
+    form: Option<Form>,
+) -> Option<ColdChange> {
+    let (repair, id, health) = (inputs.repair, stripe.outline.stripe, inputs.health(stripe));
     let Some(form) = form.filter(|form| form.row.state != BlockState::Collecting) else {
         let is_spared = repair.may_be_lost(stripe.outline.block) || repair.may_be_lost(id.whole());
         return (!is_spared).then_some(ColdChange::Drop(id));
@@ -223,17 +227,17 @@ fn fate(scene: &Scene<'_>, stripe: &StripeRow, form: Option<Form>) -> Option<Col
         .stripe
         .as_ref()
         .is_some_and(|current| !current.is_verified);
-    let is_readable = scene.may_be_readable(&form);
+    let is_readable = inputs.may_be_readable(&form);
     if health.may_be_readable() && (!is_readable || is_on_trust && stripe.is_verified) {
         return Some(ColdChange::FallBack(id));
     }
     // No reader has used a stripe that this leader has abandoned. An unfinished one would pile up beside a weak form.
     let is_abandoned = !stripe.is_verified && id.whole().epoch() == repair.ids.epoch();
     let may_go = match is_abandoned {
-        true => scene.is_complete(&form) || is_readable && !health.may_be_readable(),
+        true => inputs.is_complete(&form) || is_readable && !health.may_be_readable(),
         false => {
-            scene.is_complete(&form)
-                && scene.is_past_grace(stripe)
+            inputs.is_complete(&form)
+                && inputs.is_past_grace(stripe)
                 && !(is_on_trust && health.has_silent_holder())
                 && (stripe.is_verified || !repair.may_be_lost(id.whole()))
         }
@@ -242,16 +246,18 @@ fn fate(scene: &Scene<'_>, stripe: &StripeRow, form: Option<Form>) -> Option<Col
 }
 
 fn order_drops(
-    scene: &Scene<'_>,
+    inputs: &PlacementInputs<'_>,
     drops: &[(BlockId, MinionId, u32, Option<BlockId>)],
     news: &mut Vec<(BlockId, MinionId, ReplicaNews)>,
 ) -> Result<(), FsError> {
-    let repair = scene.repair;
+    let repair = inputs.repair;
     for &(file, minion, placement, beside) in drops {
         let is_current = match beside {
             Some(block) => {
                 let form = cold::form(&repair.reader.view_tables(), block)?;
-                form.is_some_and(|form| form.row.placement == placement && scene.is_complete(&form))
+                form.is_some_and(|form| {
+                    form.row.placement == placement && inputs.is_complete(&form)
+                })
             }
             None => repair
                 .reader
@@ -259,7 +265,7 @@ fn order_drops(
                 .row::<StripeRow>(StripeId::around(file))?
                 .is_some_and(|row| row.placement == placement),
         };
-        match scene.minion(minion).map(|one| one.liveness) {
+        match inputs.minion(minion).map(|one| one.liveness) {
             _ if !is_current => {}
             // A minion that returns reports the file, and it is then described and dropped.
             None | Some(Liveness::Dead) => news.extend([

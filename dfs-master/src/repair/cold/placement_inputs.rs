@@ -25,8 +25,8 @@ use std::{collections::BTreeMap, time::Duration};
 /// The bytes that a minion must have free to count for the shape of a stripe. Growing files leave more.
 const ROOM_MIN: u64 = 24 << 20;
 
-/// The view.
-pub(crate) struct Scene<'a> {
+/// The minions, free space and settings from which one tick plans stripes and copies.
+pub(crate) struct PlacementInputs<'a> {
     pub(super) repair: &'a Repair,
     /// The minions for copies.
     pub(crate) for_copies: (Vec<RepairMinion>, Wanted),
@@ -45,8 +45,8 @@ pub(crate) struct Scene<'a> {
     shapes: Mutex<BTreeMap<usize, (Tolerance, Option<StripeShape>)>>,
 }
 
-impl<'a> Scene<'a> {
-    pub(crate) fn of(repair: &'a Repair) -> Result<Scene<'a>, FsError> {
+impl<'a> PlacementInputs<'a> {
+    pub(crate) fn of(repair: &'a Repair) -> Result<PlacementInputs<'a>, FsError> {
         let (for_copies, now) = (repair.planning_inputs(), repair.now());
         let (mut minions, mut outdated, mut used, mut room) =
             (for_copies.0.clone(), Vec::new(), 0, 0);
@@ -82,7 +82,7 @@ impl<'a> Scene<'a> {
         let settings = repair.reader.view_tables().row(())?.unwrap_or_default();
         let fill = u64::try_from(used * 1000 / room.max(1)).unwrap_or(0);
         let is_short = repair.space.grants.lock().is_short(now);
-        Ok(Scene {
+        Ok(PlacementInputs {
             repair,
             for_copies,
             minions,
