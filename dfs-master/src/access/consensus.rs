@@ -10,7 +10,7 @@ use dfs_proto::{
     service::{AppendReply, Campaign, Consensus, Envelope, MemberState, StreamPart, VoteReply},
     wire::Caller,
 };
-use dfs_proto::{payload::Payload, service::Sight};
+use dfs_proto::{payload::Payload, service::PeerReport};
 use dfs_trust::{Authority, Generation, Role, Secret};
 use std::sync::Arc;
 use tarpc::context::Context;
@@ -54,13 +54,14 @@ impl ConsensusService {
     fn called(
         &self,
         mut theirs: MemberState,
-        sight: Option<Sight>,
+        peer_report: Option<PeerReport>,
         dialed: String,
     ) -> Result<(), FsError> {
         if let Caller::Certified { principal, .. } = self.caller {
             theirs.record.identity = Some(principal.id);
         }
-        self.member.called((theirs, sight), &self.from, dialed)
+        self.member
+            .called((theirs, peer_report), &self.from, dialed)
     }
 
     /// Fails unless the caller is the member that this one follows.
@@ -169,18 +170,18 @@ impl Consensus for ConsensusService {
         self,
         _: Context,
         theirs: MemberState,
-        sight: Sight,
+        peer_report: PeerReport,
         dialed: String,
         _padding: Payload,
-    ) -> Result<(MemberState, Sight), FsError> {
+    ) -> Result<(MemberState, PeerReport), FsError> {
         self.check()?;
-        self.called(theirs, Some(sight), dialed)?;
+        self.called(theirs, Some(peer_report), dialed)?;
         // The reply stays small, so that a failure shows the direction in which large packets are lost.
         let own = MemberState {
             digests: Default::default(),
             ..self.member.state()
         };
-        Ok((own, self.member.sight()))
+        Ok((own, self.member.peer_report()))
     }
 
     async fn authority(self, _: Context, wanted: Generation) -> Result<Secret<String>, FsError> {

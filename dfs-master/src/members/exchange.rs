@@ -14,7 +14,7 @@ use dfs_proto::{
     wire::{Client, DialError, Greeting, Keyring, ServiceKind, dial_as, within},
 };
 use dfs_proto::{
-    service::{Holder, LinkFault, Sight},
+    service::{Holder, LinkFault, PeerReport},
     wire::{Padding, RELAY_REVISION},
 };
 use futures::future::join_all;
@@ -43,8 +43,8 @@ const CLONE_REFUSAL: &str =
 const ORIGINAL_REFUSAL: &str =
     "its data folder is a copy of this master's: stop it, and empty the copy";
 
-/// A master's state, and its sight unless its build is earlier.
-type Report = (MemberState, Option<Sight>);
+/// A master's state, and its `PeerReport` unless its build is earlier.
+type Report = (MemberState, Option<PeerReport>);
 
 /// Why an exchange has failed.
 enum Failed {
@@ -115,9 +115,9 @@ impl Member {
             own.digests.retain(|_, _| !padding.0.is_empty());
             let reply = link
                 .client
-                .confer(context, own, self.sight(), dialed, padding)
+                .confer(context, own, self.peer_report(), dialed, padding)
                 .await;
-            reply.map(|reply| reply.map(|(state, sight)| (state, Some(sight))))
+            reply.map(|reply| reply.map(|(state, peer_report)| (state, Some(peer_report))))
         };
         match reply {
             Ok(reply) => reply.map_err(|why| Failed::Refused(why.to_string())),
@@ -204,7 +204,7 @@ impl Member {
     /// Records the state of a master that calls `from` an address, and has `dialed` this one.
     pub fn called(
         &self,
-        (theirs, sight): Report,
+        (theirs, peer_report): Report,
         from: &str,
         dialed: String,
     ) -> Result<(), FsError> {
@@ -220,22 +220,24 @@ impl Member {
             all.retain(|_, at| now < *at + ANSWERS_FOR);
             all.insert(dialed, now);
         }
-        self.hear((theirs, sight), Contact::Call(claimed))
+        self.hear((theirs, peer_report), Contact::Call(claimed))
     }
 
-    fn hear(&self, (theirs, sight): Report, contact: Contact) -> Result<(), FsError> {
+    fn hear(&self, (theirs, peer_report): Report, contact: Contact) -> Result<(), FsError> {
         let (group, own) = (&self.host.group, self.state());
         if theirs.process == own.process || theirs.filesystem != own.filesystem {
             return Ok(());
         }
-        let is_kept = sight.as_ref().is_some_and(|sight| sight.is_kept);
+        let is_kept = peer_report
+            .as_ref()
+            .is_some_and(|peer_report| peer_report.is_kept);
         let (peers, latest) = (&group.peers, group.latest_membership());
         if theirs.lineage == own.lineage {
             let recorded = latest
                 .members
                 .get(&theirs.member)
                 .map(|record| &*record.address);
-            if !peers.note((theirs.clone(), sight.clone()), contact, recorded) {
+            if !peers.note((theirs.clone(), peer_report.clone()), contact, recorded) {
                 let why = if theirs.member == own.member {
                     ORIGINAL_REFUSAL
                 } else {
@@ -243,7 +245,7 @@ impl Member {
                 };
                 return Err(FsError::Invalid(why.to_owned()));
             }
-            let Sight { mark, fork, .. } = sight.unwrap_or_default();
+            let PeerReport { mark, fork, .. } = peer_report.unwrap_or_default();
             if let Some(mark) = mark {
                 self.compare(mark, Holder::Master(theirs.record.machine.clone()));
             }

@@ -37,8 +37,11 @@ impl Links {
                     && !self.is_broken(*other, id)
             }),
         };
-        let all = self.reports.iter().flat_map(|(from, (_, sight))| {
-            sight.broken.iter().map(|(to, fault)| (*from, *to, *fault))
+        let all = self.reports.iter().flat_map(|(from, (_, peer_report))| {
+            peer_report
+                .broken
+                .iter()
+                .map(|(to, fault)| (*from, *to, *fault))
         });
         all.filter(move |(_, to, (fault, ms))| {
             *ms >= millis(SETTLED) && (*fault == LinkFault::DropsLarge || runs(*to))
@@ -89,9 +92,9 @@ impl Member {
             return machine.clone();
         }
         let reports = self.links().reports.into_values();
-        let longest = reports.max_by_key(|(state, sight)| {
+        let longest = reports.max_by_key(|(state, peer_report)| {
             (
-                sight.mark.map(|mark| mark.chapter),
+                peer_report.mark.map(|mark| mark.chapter),
                 state.synced,
                 state.member,
             )

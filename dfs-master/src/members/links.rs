@@ -2,7 +2,7 @@
 
 use super::{review::is_healthy, state::Member};
 use crate::raft::{ANSWERS_FOR, Term};
-use dfs_proto::service::{MemberState, Membership, Sight};
+use dfs_proto::service::{MemberState, Membership, PeerReport};
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use tokio::time::sleep;
 
@@ -18,14 +18,14 @@ const ABSTAIN_FOR: Duration = Duration::from_secs(5);
 /// The recent reports of all masters, this one included.
 pub(super) struct Links {
     pub(super) membership: Membership,
-    pub(super) reports: BTreeMap<u32, (MemberState, Sight)>,
+    pub(super) reports: BTreeMap<u32, (MemberState, PeerReport)>,
 }
 
 impl Links {
     pub(super) fn is_broken(&self, from: u32, to: u32) -> bool {
         self.reports
             .get(&from)
-            .is_some_and(|(_, sight)| sight.broken.contains_key(&to))
+            .is_some_and(|(_, peer_report)| peer_report.broken.contains_key(&to))
     }
 
     /// The voters, itself included, that a master reaches and that reach it.
@@ -80,11 +80,11 @@ impl Member {
             .all()
             .into_iter()
             .filter(|(_, peer)| now < peer.heard + ANSWERS_FOR);
-        let reports = recent.filter_map(|(id, peer)| Some((id, (peer.state, peer.sight?))));
+        let reports = recent.filter_map(|(id, peer)| Some((id, (peer.state, peer.report?))));
         Links {
             membership: group.latest_membership(),
             reports: reports
-                .chain([(self.id(), (self.state(), self.sight()))])
+                .chain([(self.id(), (self.state(), self.peer_report()))])
                 .collect(),
         }
     }

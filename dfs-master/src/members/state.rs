@@ -6,7 +6,7 @@ use crate::{
     leadership::Host,
     trust::{Secrets, TrustState},
 };
-use dfs_proto::service::{LinkFault, Sight};
+use dfs_proto::service::{LinkFault, PeerReport};
 use dfs_proto::{
     service::{IdentityState, MemberRecord, MemberState},
     wire::Remembered,
@@ -61,7 +61,7 @@ pub struct Member {
     /// The saved group at the start. A master that rejoins applies at its addresses.
     pub(super) found: Option<Remembered>,
 
-    /// See [`Sight::is_kept`].
+    /// See [`PeerReport::is_kept`].
     pub(super) is_kept: AtomicBool,
     /// The time of the last direct poll of each identity.
     pub polled: Mutex<BTreeMap<IdentityId, Duration>>,
@@ -234,8 +234,8 @@ impl Member {
             .collect()
     }
 
-    /// The sight for other masters.
-    pub fn sight(&self) -> Sight {
+    /// The report for other masters.
+    pub fn peer_report(&self) -> PeerReport {
         let (group, now) = (&self.host.group, self.now());
         let (peers, members) = (group.peers.all(), group.latest_membership().members);
         let silent = members.iter().filter(|(id, _)| {
@@ -253,7 +253,7 @@ impl Member {
         );
         // An image of a lone master has no say in a later group.
         let fork = history.fork().filter(|_| members.len() > 1).cloned();
-        Sight {
+        PeerReport {
             mark: history.mark(),
             fork,
             compared,

@@ -7,7 +7,7 @@ use dfs_proto::{
     service::{ConsensusClient, MemberState},
     wire::{Address, DialError, Keyring, Pool, PoolSettings},
 };
-use dfs_proto::{service::Sight, wire::Revised};
+use dfs_proto::{service::PeerReport, wire::Revised};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::{
@@ -35,8 +35,8 @@ const CLONE_PROOF: Duration = Duration::from_secs(1);
 pub struct Peer {
     /// Its state.
     pub state: MemberState,
-    /// Its sight; `None` for an earlier build.
-    pub sight: Option<Sight>,
+    /// Its report; `None` for an earlier build.
+    pub report: Option<PeerReport>,
     /// Whether it has compared the mark of this process with its history.
     pub has_compared: bool,
     /// The time of that state.
@@ -117,7 +117,7 @@ pub struct Peers {
     pub history: Mutex<History>,
     /// Whether this master leaves the next election to the other voters (M17).
     pub abstains: AtomicBool,
-    /// See [`Sight::is_clone`]. Such a master neither votes nor takes entries.
+    /// See [`PeerReport::is_clone`]. Such a master neither votes nor takes entries.
     pub is_copy: AtomicBool,
     /// By process. Locked after `known`.
     doubles: Mutex<BTreeMap<u64, Double>>,
@@ -193,7 +193,7 @@ impl Peers {
     fn is_original(
         &self,
         known: Option<&Peer>,
-        (state, sight): (&MemberState, Option<&Sight>),
+        (state, peer_report): (&MemberState, Option<&PeerReport>),
         contact: &Contact,
         recorded: Option<&str>,
     ) -> bool {
@@ -201,7 +201,7 @@ impl Peers {
         let other = known.filter(|peer| peer.state.process != state.process && peer.answers(now));
         let is_own = state.member == self.member;
         let is_in_place = matches!(contact, Contact::Answer(at) if recorded == Some(at) || other.is_some_and(|other| other.answers_at(at, now)));
-        let is_clone = sight.is_some_and(|sight| sight.is_clone)
+        let is_clone = peer_report.is_some_and(|peer_report| peer_report.is_clone)
             || doubles.get(&state.process).is_some_and(|one| one.is_clone);
         if !is_own && (is_in_place || other.is_none() && !is_clone) {
             doubles.remove(&state.process);
@@ -238,12 +238,12 @@ impl Peers {
     /// Records a state. Returns false for a clone.
     pub fn note(
         &self,
-        (mut state, sight): (MemberState, Option<Sight>),
+        (mut state, peer_report): (MemberState, Option<PeerReport>),
         contact: Contact,
         recorded: Option<&str>,
     ) -> bool {
         let (now, mut known) = (self.clock.monotonic(), self.known.lock());
-        let report = (&state, sight.as_ref());
+        let report = (&state, peer_report.as_ref());
         if !self.is_original(known.get(&state.member), report, &contact, recorded) {
             return false;
         }
@@ -263,7 +263,7 @@ impl Peers {
         let clock_lead = state.now.as_nanos() - self.clock.wall().as_nanos();
         let peer = known.entry(state.member).or_insert_with(|| Peer {
             state: state.clone(),
-            sight: None,
+            report: None,
             has_compared: false,
             heard: now,
             clock_lead,
@@ -277,10 +277,10 @@ impl Peers {
         if state.digests.is_empty() {
             state.digests = std::mem::take(&mut peer.state.digests);
         }
-        peer.has_compared |= sight
+        peer.has_compared |= peer_report
             .as_ref()
-            .is_some_and(|sight| sight.compared.contains(&self.process));
-        (peer.state, peer.sight, peer.heard) = (state, sight, now);
+            .is_some_and(|peer_report| peer_report.compared.contains(&self.process));
+        (peer.state, peer.report, peer.heard) = (state, peer_report, now);
         // A delayed message is no sign of a wrong clock.
         peer.clock_lead = match clock_lead.abs() < peer.clock_lead.abs() {
             true => clock_lead,

@@ -183,7 +183,7 @@ pub enum Holder {
 
 /// A master's knowledge of the history and of its links.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Sight {
+pub struct PeerReport {
     /// Its latest mark.
     pub mark: Option<Mark>,
     /// If it knows of two histories: a holder of the one that a rollback has left behind.
@@ -247,8 +247,8 @@ pub trait Consensus {
     /// Like `exchange`, with sights. The `padding` tests whether large packets arrive. Since revision 6.
     async fn confer(
         own: MemberState,
-        sight: Sight,
+        peer_report: PeerReport,
         dialed: String,
         padding: Payload,
-    ) -> Result<(MemberState, Sight), FsError>;
+    ) -> Result<(MemberState, PeerReport), FsError>;
 }

@@ -35,7 +35,7 @@ pub use cold::{ColdAfter, ColdRule, ColdSetting, ColdStatus, ShapeStatus};
 pub use condition::{Condition, DrainStatus, LastCopies, MountState, MountStatus};
 pub use consensus::{
     AppendReply, Campaign, Consensus, ConsensusClient, ConsensusRequest, ConsensusResponse,
-    Envelope, Holder, LinkFault, MemberRecord, MemberState, Membership, Sight, StreamPart,
+    Envelope, Holder, LinkFault, MemberRecord, MemberState, Membership, PeerReport, StreamPart,
     VoteReply,
 };
 pub use control::{Control, ControlClient, ControlRequest, ControlResponse};
