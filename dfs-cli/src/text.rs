@@ -6,11 +6,16 @@ use std::{
     io,
 };
 
-pub(crate) use dfs_host::report::{count, moment, printable, shell_word, span, thousands};
+pub(crate) use dfs_host::report::{count, printable, shell_word, span, thousands};
 
 /// Prints text or indented JSON, and ends the line.
 pub(crate) fn print(out: &mut dyn io::Write, shown: impl Display) -> Result<(), Failure> {
     writeln!(out, "{shown:#}").map_err(machine("print"))
+}
+
+/// A name for JSON, which has its own escapes. Only a name that is no UTF-8 is escaped before.
+pub(crate) fn verbatim(bytes: &[u8]) -> String {
+    std::str::from_utf8(bytes).map_or_else(|_| printable(bytes), str::to_owned)
 }
 
 /// A text table whose columns fit their contents. Numeric columns are right-aligned, except the

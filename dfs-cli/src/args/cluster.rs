@@ -1,6 +1,6 @@
 //! Arguments of the commands that inspect and maintain the cluster.
 
-use super::master::Master;
+use super::{master::Master, trust::Listing};
 use clap::{Args, Subcommand};
 use dfs_host::settings::parse_period;
 use dfs_proto::id::FilesystemId;
@@ -14,6 +14,10 @@ pub(crate) struct Status {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+
+    /// Also list every master, minion, standby copy and session
+    #[arg(long, short = 'v', alias = "verbose")]
+    pub(crate) details: bool,
 
     /// Exit with 4 unless the cluster is healthy
     #[arg(long)]
@@ -64,20 +68,14 @@ pub(crate) struct Check {
 /// Subcommands of `dfs minion`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Minion {
-    /// List the minions, as `dfs status` does
-    List(MinionList),
+    /// List the minions with their state and free space
+    List(Listing),
     /// Stop placing blocks on a minion, and copy its blocks to other minions
     Drain(MinionDrain),
     /// Return a draining or drained minion to service
     Undrain(MinionNamed),
     /// Remove a minion that is drained and stopped, or permanently dead
     Remove(MinionRemove),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct MinionList {
-    #[command(flatten)]
-    pub(crate) master: Master,
 }
 
 #[derive(Debug, Args)]
@@ -148,7 +146,7 @@ pub(crate) struct Restore {
     #[arg(long)]
     pub(crate) data: PathBuf,
 
-    /// Expected file system id, as `dfs status` shows it; any other is refused
+    /// Expected file system id, as `dfs status --details` shows it; any other is refused
     #[arg(long, value_name = "ID")]
     pub(crate) filesystem: Option<FilesystemId>,
 

@@ -23,6 +23,9 @@ pub(crate) struct ColdShow {
     /// First wait until no block is due or being converted
     #[arg(long)]
     pub(crate) wait: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]

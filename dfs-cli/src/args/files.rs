@@ -1,6 +1,6 @@
 //! Arguments of the commands about files and directories.
 
-use super::master::Master;
+use super::{master::Master, trust::Listing};
 use clap::{Args, Subcommand};
 use dfs_host::settings::{UnitError, parse_bytes};
 use std::{num::ParseIntError, path::PathBuf};
@@ -17,6 +17,10 @@ pub(crate) struct Ls {
     /// Print entries in directory order as they arrive, without buffering
     #[arg(short = 'U', long)]
     pub(crate) unsorted: bool,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
@@ -28,15 +32,25 @@ pub(crate) struct Named {
     pub(crate) path: PathBuf,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct Shown {
+    #[command(flatten)]
+    pub(crate) named: Named,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
 /// Subcommands of `dfs quota`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
     /// Set or change a directory's quota; omitted limits stay unchanged
     Set(QuotaSet),
     /// Show the quotas that a path counts against, nearest first
-    Show(Named),
+    Show(Shown),
     /// List all quotas
-    List(QuotaList),
+    List(Listing),
     /// Remove a directory's quota
     Remove(Named),
 }
@@ -55,21 +69,15 @@ pub(crate) struct QuotaSet {
     pub(crate) inodes: Option<Limit>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct QuotaList {
-    #[command(flatten)]
-    pub(crate) master: Master,
-}
-
 /// Subcommands of `dfs policy`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Policy {
     /// Set the copies, snapshots or coding of new and existing files in a directory tree
     Set(PolicySet),
     /// Show the policy that applies to a path
-    Show(Named),
+    Show(Shown),
     /// List all policies
-    List(PolicyList),
+    List(Listing),
     /// Remove a directory's policy, so that it inherits its parent's
     Remove(Named),
 }
@@ -93,12 +101,6 @@ pub(crate) struct PolicySet {
     /// When these files are compressed and erasure-coded: `never` (also reverses it), `now` or `auto`
     #[arg(long, value_name = "WHEN", value_parser = super::cold::parse_rule)]
     pub(crate) cold: Option<dfs_proto::service::ColdRule>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct PolicyList {
-    #[command(flatten)]
-    pub(crate) master: Master,
 }
 
 /// A limit, or none.

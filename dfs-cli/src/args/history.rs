@@ -38,6 +38,10 @@ pub(crate) struct History {
     /// Path below a mount or, with --master or DFS_MASTER, absolute in the file system
     #[arg(default_value = ".")]
     pub(crate) path: PathBuf,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 /// Subcommands of `dfs snapshot`.
@@ -52,15 +56,9 @@ pub(crate) enum Snapshot {
     /// Set how many snapshots are kept, and delete the others
     Keep(SnapshotKeep),
     /// List the space that only snapshots hold by directory, and the latest evictions
-    Space(SnapshotMaster),
+    Space(super::Listing),
     /// Set how much old content never gives way to writes
     Floor(SnapshotFloor),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct SnapshotMaster {
-    #[command(flatten)]
-    pub(crate) master: Master,
 }
 
 #[derive(Debug, Args)]

@@ -3,6 +3,7 @@
 mod authority;
 mod cluster;
 mod cold;
+mod examples;
 mod files;
 mod help;
 mod history;
@@ -12,18 +13,19 @@ mod machines;
 mod master;
 mod masters;
 mod offsite;
+mod parse;
+mod synonyms;
 mod tools;
 mod trust;
 mod up;
 
 pub(crate) use authority::{Authority, AuthorityExport, AuthorityIssuer};
 pub(crate) use cluster::{
-    Backup, Check, Minion, MinionDrain, MinionList, MinionNamed, MinionRemove, Restore, Status, Top,
+    Backup, Check, Minion, MinionDrain, MinionNamed, MinionRemove, Restore, Status, Top,
 };
 pub(crate) use cold::Cold;
-pub(crate) use files::{
-    Limit, Ls, Named, Policy, PolicyList, PolicySet, Quota, QuotaList, QuotaSet,
-};
+pub(crate) use examples::{Example, examples_of};
+pub(crate) use files::{Limit, Ls, Named, Policy, PolicySet, Quota, QuotaSet, Shown};
 pub(crate) use history::{
     CloneTree, Diff, History, Snapshot, SnapshotCreate, SnapshotRemove, Undo,
 };
@@ -45,7 +47,10 @@ pub(crate) use trust::{
 };
 pub(crate) use up::{Down, Up};
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+#[cfg(test)]
+pub(crate) use examples::EXAMPLES;
+
+use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 
 const EXIT_CODES: &str = "\
@@ -88,15 +93,6 @@ pub(crate) struct Line {
     pub(crate) identity_folder: Option<PathBuf>,
 }
 
-impl Line {
-    /// Parses this process's arguments. Exits after printing the help or a mistake.
-    pub(crate) fn read() -> Line {
-        let mut dfs = help::grouped(Line::command());
-        let parsed = Line::from_arg_matches(&dfs.get_matches_mut());
-        parsed.unwrap_or_else(|error| error.format(&mut dfs).exit())
-    }
-}
-
 /// The subcommands. `help.rs` assigns each one to a group.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -124,7 +120,7 @@ pub(crate) enum Command {
     /// Save or renew the key behind all certificates, or delegate to an external issuer
     #[command(subcommand)]
     Authority(Authority),
-    /// Show cluster health: minions, under-replicated blocks, sessions, alarms
+    /// Show the cluster's health and space, and each problem with its remedy
     #[command(after_help = STATUS_EXIT_CODES)]
     Status(Status),
     /// Watch operations, bytes and latency by mount, minion and directory
@@ -132,11 +128,11 @@ pub(crate) enum Command {
     /// List a directory
     Ls(Ls),
     /// Show the attributes of a file or directory
-    Stat(Named),
+    Stat(Shown),
     /// Show the layout of a file: extents, blocks, replicas by minion
-    Locate(Named),
+    Locate(Shown),
     /// Explain why access to a file is blocked, and suggest a remedy
-    Why(Named),
+    Why(Shown),
     /// Bring back removed files, or an earlier state of a file or directory
     ///
     /// A removed file or tree returns as it was. In a directory that exists, the removals of the last
@@ -233,6 +229,7 @@ pub(crate) enum Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::CommandFactory;
 
     #[test]
     fn the_command_line_is_consistent_and_documents_its_exit_codes() {

@@ -5,15 +5,8 @@ use dfs_host::monitor::MetricsAddress;
 use dfs_proto::block::COPIES_MAX;
 use std::path::PathBuf;
 
-const EXAMPLES: &str = "\
-Examples:
-  dfs up
-  dfs up --metrics
-  dfs up --masters 3
-  dfs up ~/scratch --data /disk/scratch --minions 5 --copies 2";
-
 #[derive(Debug, Args)]
-#[command(args_override_self = true, after_help = EXAMPLES)]
+#[command(args_override_self = true)]
 pub(crate) struct Up {
     /// The mount point: an empty or new directory [default: ~/dfs]
     pub(crate) dir: Option<PathBuf>,

@@ -26,6 +26,7 @@ pub(crate) async fn run(args: &args::Cold, out: &mut dyn Write) -> Result<(), Fa
             false,
         ),
     };
+    let is_json = matches!(args, args::Cold::Show(args) if args.json);
     let admin = Admin::of(master).await?;
     if let Some(setting) = setting {
         set(&admin, "cold data", setting).await?;
@@ -46,6 +47,9 @@ pub(crate) async fn run(args: &args::Cold, out: &mut dyn Write) -> Result<(), Fa
             0
         };
         if !waits || quiet == 3 {
+            if is_json {
+                return print(out, json(&cold));
+            }
             let racks = cold
                 .rack_losses
                 .map(|losses| format!("racks     stripes survive the loss of {losses}\n"));
@@ -100,7 +104,7 @@ pub(super) fn effect(rule: ColdRule) -> &'static str {
     }
 }
 
-/// The key `cold` of `dfs status --json`.
+/// `dfs cold show --json`, and the key `cold` of `dfs status --json`.
 pub(crate) fn json(cold: &ColdStatus) -> Value {
     let shapes = cold.shapes.iter().map(|one| {
         json!({

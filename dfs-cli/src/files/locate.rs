@@ -4,17 +4,18 @@ use crate::{
     admin::{Admin, ask},
     args,
     failure::{Failure, machine},
-    text::{Table, count, printable, thousands},
+    text::{Table, count, print, printable, thousands, verbatim},
 };
-use dfs_host::settings::show_bytes;
+use dfs_host::{report::minion_state, settings::show_bytes};
 use dfs_proto::{
-    attr::FileKind,
+    attr::{Attr, FileKind},
     block::BlockPlace,
     extent::Extent,
     id::{BlockId, MinionId},
     minion::Liveness,
     service::{MinionStatus, Status},
 };
+use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
@@ -22,11 +23,17 @@ use std::{
 };
 
 /// Runs `dfs locate`.
-pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
-    let (admin, place) = Admin::of_path(&args.master, &args.path).await?;
+pub(crate) async fn run(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
+    let (admin, place) = Admin::of_path(&args.named.master, &args.named.path).await?;
     let status = admin.status_again().await?;
     let attr = admin.find(&place, true).await?;
     let path = printable(&place.path);
+    if args.json {
+        return print(
+            out,
+            as_json(&admin, &verbatim(&place.path), &attr, &status).await?,
+        );
+    }
     if attr.kind != FileKind::File {
         let line = format!("{path}: only files have bytes to locate; `dfs stat` describes it");
         return writeln!(out, "{line}").map_err(machine("print"));
@@ -58,17 +65,63 @@ pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), F
     write!(out, "{summary}").map_err(machine("print"))
 }
 
+/// The whole layout. Only a file in blocks has extents.
+async fn as_json(
+    admin: &Admin,
+    path: &str,
+    attr: &Attr,
+    status: &Status,
+) -> Result<Value, Failure> {
+    let minion = |id: &MinionId| {
+        let known = status.minions.iter().find(|one| one.minion == *id);
+        json!({
+            "minion": id.0,
+            "host": known.map(|one| &one.host),
+            "state": known.map(|one| minion_state(one, status)),
+        })
+    };
+    let (mut from, mut extents, mut is_inline) = (0, Vec::new(), false);
+    while attr.kind == FileKind::File && from < attr.size {
+        let Some(layout) = ask!(admin, "the layout", layout(attr.inode, from)).await? else {
+            is_inline = true;
+            break;
+        };
+        let blocks = BTreeMap::from_iter(layout.blocks.iter().map(|place| (place.block, place)));
+        for extent in &layout.extents {
+            let place = blocks.get(&extent.block).copied();
+            extents.push(json!({
+                "offset": extent.file_offset,
+                "length": extent.len,
+                "block": extent.block.to_string(),
+                "block_offset": extent.block_offset,
+                "state": state(place),
+                "shape": place.and_then(|place| place.shape()).map(|shape| shape.to_string()),
+                "minions": place.iter().flat_map(|place| &place.replicas).map(minion).collect::<Value>(),
+            }));
+        }
+        if layout.until <= from {
+            break;
+        }
+        from = layout.until;
+    }
+    Ok(json!({ "path": path, "size": attr.size, "inline": is_inline, "extents": extents }))
+}
+
+fn state(place: Option<&BlockPlace>) -> &'static str {
+    match place.map(|place| place.sealed) {
+        Some(Some(_)) => "sealed",
+        Some(None) => "open",
+        None => "gone",
+    }
+}
+
 fn render(extents: &[Extent], blocks: &BTreeMap<BlockId, &BlockPlace>, status: &Status) -> String {
     let mut table = Table::new(&[
         "OFFSET", "LENGTH", "BLOCK", "AT", "STATE", "COPIES", "MINIONS",
     ]);
     for extent in extents {
         let place = blocks.get(&extent.block);
-        let state = match place.map(|place| place.sealed) {
-            Some(Some(_)) => "sealed",
-            Some(None) => "open",
-            None => "gone",
-        };
+        let state = state(place.copied());
         let shape = place.and_then(|place| place.shape());
         let replicas = place.map_or(&[][..], |place| &place.replicas);
         let on: Vec<String> = replicas.iter().map(|id| minion(*id, status)).collect();

@@ -3,14 +3,17 @@
 use crate::{
     admin::{Admin, ask},
     args,
-    failure::Failure,
-    text::{moment, print, printable},
+    failure::{Failure, machine},
+    files::attr::{as_json, kind_word},
+    history::times::local,
+    text::{print, printable, verbatim},
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
     view::{ENTRIES_PER_ANSWER_MAX, Entry},
 };
 use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Value, json};
 use std::io::Write;
 
 /// Runs `dfs ls`.
@@ -19,9 +22,16 @@ pub(crate) async fn run(args: &args::Ls, out: &mut dyn Write) -> Result<(), Fail
     if attr.kind != FileKind::Directory {
         let target = target(&admin, Some(&attr)).await?;
         let name = printable(&place.path);
-        return print(out, line(Some(&attr), &name, target.as_deref()));
+        return match args.json {
+            true => print(
+                out,
+                json!([named(as_json(&attr), &place.path, target.as_deref())]),
+            ),
+            false => print(out, line(Some(&attr), &name, target.as_deref())),
+        };
     }
     let bar = spinner();
+    let mut separator = args.json.then_some("[");
     let mut buffered: Vec<Entry> = Vec::new();
     let (mut after, mut complete) = (0, false);
     while !complete {
@@ -31,22 +41,50 @@ pub(crate) async fn run(args: &args::Ls, out: &mut dyn Write) -> Result<(), Fail
         after = page.entries.last().map_or(after, |entry| entry.cookie);
         bar.inc(page.entries.len() as u64);
         match args.unsorted {
-            true => show(&admin, page.entries, out).await?,
+            true => show(&admin, page.entries, &mut separator, out).await?,
             false => buffered.extend(page.entries),
         }
     }
     bar.finish_and_clear();
     buffered.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    show(&admin, buffered, out).await
+    show(&admin, buffered, &mut separator, out).await?;
+    match separator {
+        None => Ok(()),
+        Some("[") => print(out, "[]"),
+        Some(_) => print(out, "\n]"),
+    }
 }
 
-async fn show(admin: &Admin, entries: Vec<Entry>, out: &mut dyn Write) -> Result<(), Failure> {
+/// Prints entries as text or, with a separator, as further elements of a JSON array.
+async fn show(
+    admin: &Admin,
+    entries: Vec<Entry>,
+    separator: &mut Option<&str>,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
     for entry in entries {
         let target = target(admin, entry.attr.as_ref()).await?;
         let name = entry.name.to_string();
-        print(out, line(entry.attr.as_ref(), &name, target.as_deref()))?;
+        let Some(separator) = separator else {
+            print(out, line(entry.attr.as_ref(), &name, target.as_deref()))?;
+            continue;
+        };
+        let bare = || json!({ "inode": entry.inode.to_string(), "kind": kind_word(entry.kind) });
+        let object = named(
+            entry.attr.as_ref().map_or_else(bare, as_json),
+            entry.name.as_bytes(),
+            target.as_deref(),
+        );
+        write!(out, "{separator}\n  {object}").map_err(machine("print"))?;
+        *separator = ",";
     }
     Ok(())
+}
+
+fn named(mut object: Value, name: &[u8], target: Option<&[u8]>) -> Value {
+    object["name"] = verbatim(name).into();
+    object["target"] = target.map(verbatim).into();
+    object
 }
 
 /// Returns a symbolic link's target, or `None` if the link was removed meanwhile.
@@ -82,7 +120,7 @@ fn line(attr: Option<&Attr>, name: &str, target: Option<&[u8]>) -> String {
             attr.uid,
             attr.gid,
             attr.size,
-            moment(attr.mtime),
+            local(attr.mtime),
         ),
         None => format!("{name}{arrow}"),
     }
@@ -151,7 +189,10 @@ pub(crate) mod tests {
     fn lines_look_like_those_of_ls() {
         assert_eq!(
             line(Some(&file()), "notes", None),
-            "-rw-r--r--   1  1000   100         5000 2024-02-29 12:34:56 notes"
+            format!(
+                "-rw-r--r--   1  1000   100         5000 {} notes",
+                local(file().mtime)
+            )
         );
         assert_eq!(line(None, "a", Some(b"b")), "a -> b");
     }

@@ -1,5 +1,6 @@
 //! The commands about files and directories, one in each file.
 
+pub(crate) mod attr;
 pub(crate) mod cold;
 pub(crate) mod locate;
 pub(crate) mod ls;

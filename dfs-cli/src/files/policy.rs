@@ -6,14 +6,19 @@ use crate::{
     args,
     failure::{Failure, machine},
     place::Place,
-    text::{self, Table, printable},
+    text::{self, Table, printable, verbatim},
 };
+use dfs_host::report::cold_rule;
 use dfs_proto::{
     attr::Attr,
     block::Copies,
-    service::{ColdSetting, PolicyStatus},
+    service::{ColdRule, ColdSetting, PolicyStatus},
 };
-use std::io::Write;
+use serde_json::{Value, json};
+use std::{collections::BTreeSet, io::Write};
+
+/// A directory, and its setting of `--cold`.
+type Rule = (Vec<u8>, ColdRule);
 
 /// The effect of `--snapshots none`.
 const EXCLUDED: &str = "no snapshots, so changes and removals of files cannot be undone";
@@ -78,19 +83,18 @@ async fn exclusions(admin: &Admin) -> Result<Vec<Vec<u8>>, Failure> {
     Ok(paths.into_iter().map(Vec::from).collect())
 }
 
-async fn show(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
-    let (admin, place, attr) = Admin::of_file(&args.master, &args.path).await?;
+async fn show(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
+    let (admin, place, attr) = Admin::of_file(&args.named.master, &args.named.path).await?;
+    if args.json {
+        return text::print(out, effective_json(&admin, &place.path, &attr).await?);
+    }
     show_copies(&admin, &place, &attr, out).await?;
     let rules = if_offered(cold::rules(&admin).await)?;
     let (Some(rules), Some(all)) = (rules, if_offered(exclusions(&admin).await)?) else {
         eprintln!("dfs: only an administrator sees the policies of --snapshots and --cold");
         return Ok(());
     };
-    if let Some((above, rule)) = rules
-        .iter()
-        .filter(|(above, _)| is_below(&place.path, above))
-        .max_by_key(|(above, _)| above.len())
-    {
+    if let Some((above, rule)) = nearest_rule(&rules, &place.path) {
         let (path, above) = (printable(&place.path), printable(above));
         text::print(
             out,
@@ -102,6 +106,37 @@ async fn show(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
     };
     let (path, above) = (printable(&place.path), printable(above));
     text::print(out, format!("{path}: {EXCLUDED}, by the policy of {above}"))
+}
+
+/// The policy that applies to a path. `snapshots` and `cold` are null if the caller may not see them.
+async fn effective_json(admin: &Admin, path: &[u8], attr: &Attr) -> Result<Value, Failure> {
+    let (wanted, least, from) = match attr.policy {
+        Some(copies) => {
+            let all = admin.policies().await?;
+            let from = nearest(&all, path, copies).map(|one| verbatim(&one.path));
+            (copies.wanted, copies.least, from)
+        }
+        None => {
+            let status = admin.status_again().await?;
+            (status.copies, status.copies_min, None)
+        }
+    };
+    let rules = if_offered(cold::rules(admin).await)?;
+    let rule = rules.as_ref().map(|all| nearest_rule(all, path));
+    let excluded = if_offered(exclusions(admin).await)?;
+    let excluded = excluded
+        .as_ref()
+        .map(|all| all.iter().find(|one| is_below(path, one)));
+    Ok(json!({
+        "path": verbatim(path),
+        "copies": wanted,
+        "copies_min": least,
+        "copies_from": from,
+        "snapshots": excluded.map(|above| above.map_or("keep", |_| "none")),
+        "snapshots_from": excluded.flatten().map(|above| verbatim(above)),
+        "cold": rule.map(|rule| cold_rule(rule.map_or(ColdRule::Auto, |(_, rule)| *rule))),
+        "cold_from": rule.flatten().map(|(above, _)| verbatim(above)),
+    }))
 }
 
 async fn show_copies(
@@ -133,8 +168,15 @@ async fn show_copies(
     writeln!(out, "{said}").map_err(machine("print"))
 }
 
-async fn list(args: &args::PolicyList, out: &mut dyn Write) -> Result<(), Failure> {
+async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
+    if args.json {
+        let (copies, excluded) = (admin.policies().await?, exclusions(&admin).await?);
+        return text::print(
+            out,
+            list_json(&copies, &excluded, &cold::rules(&admin).await?),
+        );
+    }
     print(&admin.policies().await?, out)?;
     for path in exclusions(&admin).await? {
         text::print(out, format!("{}: {EXCLUDED}", printable(&path)))?;
@@ -143,6 +185,29 @@ async fn list(args: &args::PolicyList, out: &mut dyn Write) -> Result<(), Failur
         text::print(out, format!("{}: {}", printable(&path), cold::effect(rule)))?;
     }
     Ok(())
+}
+
+/// One object for each directory. A part of the policy that the directory inherits is null.
+fn list_json(copies: &[PolicyStatus], excluded: &[Vec<u8>], rules: &[Rule]) -> Value {
+    let object = |path: &[u8], own: Option<&PolicyStatus>| {
+        let is_own = |other: &[u8]| !path.is_empty() && other == path;
+        json!({
+            "path": (!path.is_empty()).then(|| verbatim(path)),
+            "copies": own.map(|own| own.copies.wanted),
+            "copies_min": own.map(|own| own.copies.least),
+            "copies_now": own.map(|own| own.now.wanted),
+            "writable": own.map(|own| own.writable),
+            "propagating": own.map(|own| own.passing_on),
+            "snapshots": excluded.iter().any(|one| is_own(one)).then_some("none"),
+            "cold": rules.iter().find(|(of, _)| is_own(of)).map(|(_, rule)| cold_rule(*rule)),
+        })
+    };
+    let mut others = BTreeSet::from_iter(excluded.iter().chain(rules.iter().map(|(path, _)| path)));
+    others.retain(|path| copies.iter().all(|one| one.path[..] != path[..]));
+    let with_copies = copies.iter().map(|one| object(&one.path, Some(one)));
+    with_copies
+        .chain(others.iter().map(|path| object(path, None)))
+        .collect()
 }
 
 async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
@@ -172,6 +237,12 @@ fn nearest<'a>(all: &'a [PolicyStatus], path: &[u8], copies: Copies) -> Option<&
     let above = all.iter().filter(|one| is_below(path, &one.path));
     let nearest = above.max_by_key(|one| one.path.len());
     nearest.filter(|one| one.copies == copies)
+}
+
+/// Returns the nearest rule at or above `path`.
+fn nearest_rule<'a>(all: &'a [Rule], path: &[u8]) -> Option<&'a Rule> {
+    let above = all.iter().filter(|(above, _)| is_below(path, above));
+    above.max_by_key(|(above, _)| above.len())
 }
 
 /// Whether `path` is `directory` or lies below it.

@@ -4,10 +4,11 @@ use crate::{
     admin::{Admin, ask},
     args,
     failure::{Failure, machine},
-    text::{Table, printable, thousands},
+    text::{self, Table, printable, thousands, verbatim},
 };
 use dfs_host::settings::show_bytes;
 use dfs_proto::{id::InodeId, service::QuotaStatus, view::Limits};
+use serde_json::{Value, json};
 use std::io::Write;
 
 /// Runs `dfs quota`.
@@ -41,9 +42,12 @@ async fn set(args: &args::QuotaSet, out: &mut dyn Write) -> Result<(), Failure> 
     print(&[quota], out)
 }
 
-async fn show(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
-    let (admin, inode, path) = find(args).await?;
+async fn show(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
+    let (admin, inode, path) = find(&args.named).await?;
     let quotas = ask!(admin, "quotas", quotas_of(inode)).await?;
+    if args.json {
+        return text::print(out, quotas.iter().map(as_json).collect::<Value>());
+    }
     if quotas.is_empty() {
         let none = format!("{path}: neither it nor a directory above it has a quota");
         return writeln!(out, "{none}").map_err(machine("print"));
@@ -51,10 +55,13 @@ async fn show(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
     print(&quotas, out)
 }
 
-async fn list(args: &args::QuotaList, out: &mut dyn Write) -> Result<(), Failure> {
+async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
     let quotas = admin.quotas().await?;
-    print(&quotas, out)
+    match args.json {
+        true => text::print(out, quotas.iter().map(as_json).collect::<Value>()),
+        false => print(&quotas, out),
+    }
 }
 
 async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
@@ -65,6 +72,18 @@ async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> 
 
 fn print(quotas: &[QuotaStatus], out: &mut dyn Write) -> Result<(), Failure> {
     write!(out, "{}", render(quotas)).map_err(machine("print"))
+}
+
+fn as_json(quota: &QuotaStatus) -> Value {
+    json!({
+        "path": (!quota.path.is_empty()).then(|| verbatim(&quota.path)),
+        "inode": quota.directory.to_string(),
+        "bytes": quota.bytes,
+        "bytes_max": quota.limits.bytes,
+        "inodes": quota.inodes,
+        "inodes_max": quota.limits.inodes,
+        "state": state(quota),
+    })
 }
 
 fn render(quotas: &[QuotaStatus]) -> String {

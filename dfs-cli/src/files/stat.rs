@@ -4,30 +4,42 @@ use crate::{
     admin::{Admin, ask},
     args,
     failure::{Failure, machine},
-    files::ls::mode,
-    text::{count, moment, printable, thousands},
+    files::{attr::as_json, ls::mode},
+    history::times::local_exact,
+    text::{count, print, printable, thousands, verbatim},
 };
 use dfs_host::settings::show_bytes;
-use dfs_proto::{
-    attr::{Attr, FileKind},
-    time::Timestamp,
-};
+use dfs_proto::attr::{Attr, FileKind};
 use std::io::Write;
 
 /// Runs `dfs stat`.
-pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
-    let (admin, place) = Admin::of_path(&args.master, &args.path).await?;
+pub(crate) async fn run(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
+    let (admin, place) = Admin::of_path(&args.named.master, &args.named.path).await?;
     let attr = admin.find(&place, false).await?;
-    let more = match attr.kind {
-        FileKind::Symlink => format!(
-            "leads to  {}",
-            printable(&ask!(admin, "the link", target(attr.inode)).await?)
-        ),
-        FileKind::File => match ask!(admin, "the layout", layout(attr.inode, 0)).await? {
-            None => "bytes     inline, in the log and tables of the master".to_owned(),
-            Some(_) => "bytes     in blocks; `dfs locate` says where".to_owned(),
-        },
-        _ => String::new(),
+    let (mut target, mut is_inline) = (None, None);
+    match attr.kind {
+        FileKind::Symlink => target = Some(ask!(admin, "the link", target(attr.inode)).await?),
+        FileKind::File => {
+            is_inline = Some(
+                ask!(admin, "the layout", layout(attr.inode, 0))
+                    .await?
+                    .is_none(),
+            )
+        }
+        _ => {}
+    }
+    if args.json {
+        let mut object = as_json(&attr);
+        object["path"] = verbatim(&place.path).into();
+        object["target"] = target.as_deref().map(verbatim).into();
+        object["inline"] = is_inline.into();
+        return print(out, object);
+    }
+    let more = match (target, is_inline) {
+        (Some(target), _) => format!("leads to  {}", printable(&target)),
+        (_, Some(true)) => "bytes     inline, in the log and tables of the master".to_owned(),
+        (_, Some(false)) => "bytes     in blocks; `dfs locate` says where".to_owned(),
+        (None, None) => String::new(),
     };
     let page = render(&printable(&place.path), &attr, &more);
     writeln!(out, "{}", page.trim_end()).map_err(machine("print"))
@@ -45,7 +57,6 @@ fn render(path: &str, attr: &Attr, more: &str) -> String {
             show_bytes(attr.stored)
         ),
     };
-    let time = |at: Timestamp| format!("{}.{:09} UTC", moment(at), at.nanos);
     format!(
         "path      {path}\n\
          inode     {}\n\
@@ -65,10 +76,10 @@ fn render(path: &str, attr: &Attr, more: &str) -> String {
         attr.uid,
         attr.gid,
         attr.links,
-        time(attr.btime),
-        time(attr.mtime),
-        time(attr.ctime),
-        time(attr.atime),
+        local_exact(attr.btime),
+        local_exact(attr.mtime),
+        local_exact(attr.ctime),
+        local_exact(attr.atime),
         attr.data_version,
         count(attr.truncations.into(), "truncation"),
         attr.xattrs,
@@ -86,7 +97,7 @@ mod tests {
         for part in [
             "path      /notes\ninode     7\nmode      -rw-r--r-- (0644), user 1000, group 100\n",
             "size      5,000 bytes (4.88 KiB), 4.00 KiB stored in one copy",
-            "modified  2024-02-29 12:34:56.000000000 UTC",
+            &format!("modified  {}\n", local_exact(file().mtime)),
             "content   version 3, 0 truncations",
             "bytes     inline",
         ] {

@@ -6,7 +6,7 @@ use crate::{
     deadline::{self, in_time},
     failure::{Failure, machine},
     listing, mounts,
-    text::{count, printable, shell_word},
+    text::{count, printable, shell_word, verbatim},
 };
 use dfs_host::report::{is_snapshot_time, snapshot_time};
 use serde_json::json;
@@ -171,7 +171,7 @@ impl Comparison<'_> {
         let slash = if is_directory { "/" } else { "" };
         self.found += 1;
         if self.args.json {
-            let path = std::str::from_utf8(path).map_or_else(|_| printable(path), str::to_owned);
+            let path = verbatim(path);
             let object = json!({ "change": change, "path": path, "directory": is_directory });
             write!(
                 self.out,

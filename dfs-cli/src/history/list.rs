@@ -5,7 +5,8 @@ use crate::{
     admin::PAGE_TIMEOUT,
     args,
     failure::Failure,
-    text::{Table, count, print, printable},
+    files::attr,
+    text::{Table, count, print, printable, verbatim},
 };
 use dfs_host::settings::show_bytes;
 use dfs_proto::{
@@ -13,16 +14,20 @@ use dfs_proto::{
     service::{PastEntry, Subject},
     wire::within,
 };
+use serde_json::Value;
 use std::io::Write;
 
 /// Runs `dfs history`.
 pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(), Failure> {
     let target = Target::of(&args.master, &args.path).await?;
     let Some(subject) = target.contents().or(target.entry.clone()) else {
-        return Ok(());
+        return if args.json { print(out, "[]") } else { Ok(()) };
     };
     let mut entries = all(&target, &subject).await?;
     entries.sort_by_key(|entry| entry.removed);
+    if args.json {
+        return print(out, entries.iter().map(as_json).collect::<Value>());
+    }
     let (mut table, none) = match subject.name {
         None => (
             Table::new(&["REMOVED", "SIZE", "NAME"]),
@@ -50,6 +55,14 @@ pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(),
         });
     }
     print(out, table.render().trim_end())
+}
+
+fn as_json(entry: &PastEntry) -> Value {
+    let mut object = attr::as_json(&entry.attr);
+    object["name"] = verbatim(entry.name.as_bytes()).into();
+    object["snapshot_unix_s"] = entry.snapshot.seconds.into();
+    object["removed_unix_s"] = entry.removed.map(|time| time.seconds).into();
+    object
 }
 
 async fn all(

@@ -52,7 +52,7 @@ pub(crate) async fn run(
                 }),
             }
         }
-        args::Snapshot::Space(args) => super::space::list(&args.master, out).await,
+        args::Snapshot::Space(args) => super::space::list(args, out).await,
         args::Snapshot::Floor(args) => super::space::set_floor(&args.master, args.bytes, out).await,
         args::Snapshot::Keep(args) => {
             let admin = Admin::of(&args.master).await?;

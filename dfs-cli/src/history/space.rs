@@ -5,7 +5,7 @@ use crate::{
     admin::{Admin, ask, if_offered},
     args,
     failure::Failure,
-    text::{Table, count, print, printable, span},
+    text::{Table, count, print, printable, span, verbatim},
 };
 use dfs_host::{
     clock::{Clock, SystemClock},
@@ -82,13 +82,14 @@ impl Summary {
         }))
     }
 
-    /// The lines of `dfs status`.
-    pub(crate) fn lines(&self) -> String {
+    /// The lines of `dfs status`. The floor is a detail.
+    pub(crate) fn lines(&self, has_details: bool) -> String {
         let space = &self.space;
         let held = space
             .held
             .map_or("an unmeasured size".to_owned(), show_bytes);
         let mut lines = match space.floor {
+            _ if !has_details => format!("snapshots {held} of old contents, for `dfs undo`\n"),
             0 => format!(
                 "snapshots {held} of old contents, which give way to writes; {DEFAULT_FLOOR}\n"
             ),
@@ -135,20 +136,6 @@ impl Summary {
 
     /// The key `snapshots` of `dfs status --json`.
     pub(crate) fn json(&self) -> Value {
-        let eviction = |one: &Eviction| {
-            let cause = match one.cause {
-                EvictionCause::Space => "space",
-                EvictionCause::Quota(_) => "quota",
-            };
-            json!({
-                "at_unix_s": one.at.seconds,
-                "cause": cause,
-                "files": one.files,
-                "bytes": one.bytes,
-                "largest_inode": one.largest.to_string(),
-                "largest_path": printable(&one.path),
-            })
-        };
         json!({
             "named": self.named.all.len(),
             "named_bytes": self.named.bytes,
@@ -156,17 +143,44 @@ impl Summary {
             "bytes_floor": self.space.floor,
             "evicted_files": self.space.evicted_files,
             "evicted_bytes": self.space.evicted_bytes,
-            "evictions": self.evictions.iter().map(eviction).collect::<Vec<_>>(),
+            "evictions": self.evictions.iter().map(eviction_json).collect::<Vec<_>>(),
         })
     }
 }
 
+fn eviction_json(one: &Eviction) -> Value {
+    let cause = match one.cause {
+        EvictionCause::Space => "space",
+        EvictionCause::Quota(_) => "quota",
+    };
+    json!({
+        "at_unix_s": one.at.seconds,
+        "cause": cause,
+        "files": one.files,
+        "bytes": one.bytes,
+        "largest_inode": one.largest.to_string(),
+        "largest_path": printable(&one.path),
+    })
+}
+
 /// Runs `dfs snapshot space`.
-pub(super) async fn list(master: &args::Master, out: &mut dyn Write) -> Result<(), Failure> {
-    let admin = Admin::of(master).await?;
+pub(super) async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
+    let admin = Admin::of(&args.master).await?;
     let what = "the space of snapshots";
     admin.require_recent(what)?;
     let directories = ask!(admin, what, snapshot_directories(), LISTING_TIMEOUT).await?;
+    if args.json {
+        let evictions = ask!(admin, "the evictions", evictions()).await?;
+        let directories = directories.iter().map(|one| {
+            let path = (!one.path.is_empty()).then(|| verbatim(&one.path));
+            json!({ "path": path, "bytes": one.bytes })
+        });
+        let object = json!({
+            "directories": directories.collect::<Value>(),
+            "evictions": evictions.iter().map(eviction_json).collect::<Value>(),
+        });
+        return print(out, object);
+    }
     let mut table = Table::new(&["OLD CONTENTS", "DIRECTORY"]);
     for one in &directories {
         let path = match one.path.is_empty() {

@@ -2,20 +2,34 @@
 
 use crate::failure::Failure;
 use chrono::{
-    DateTime, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveTime, TimeDelta, TimeZone,
+    DateTime, Datelike, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveTime, TimeDelta,
+    TimeZone,
 };
-use dfs_host::settings::parse_duration;
+use dfs_host::{report::moment, settings::parse_duration};
 use dfs_proto::time::{NANOS_PER_SECOND, Timestamp};
 use std::ops::RangeInclusive;
 
 /// Formats a time in the local zone, as [`parse`] reads it. A time that occurs twice gets its offset.
 pub(crate) fn local(time: Timestamp) -> String {
-    let Some(local) = Local.timestamp_opt(time.seconds, 0).single() else {
-        return time.seconds.to_string();
+    with_fraction(time, "")
+}
+
+/// Like [`local`], with nanoseconds.
+pub(crate) fn local_exact(time: Timestamp) -> String {
+    with_fraction(time, &format!(".{:09}", time.nanos))
+}
+
+fn with_fraction(time: Timestamp, fraction: &str) -> String {
+    // A file's times may lie at or beyond the limits of chrono.
+    let utc = DateTime::from_timestamp(time.seconds, 0);
+    let Some(utc) = utc.filter(|utc| (1..=9999).contains(&utc.year())) else {
+        return format!("{}{fraction} UTC", moment(time));
     };
+    let local = utc.with_timezone(&Local);
+    let clock = local.format("%F %T");
     match Local.from_local_datetime(&local.naive_local()) {
-        MappedLocalTime::Single(_) => local.format("%F %T").to_string(),
-        _ => local.format("%F %T%:z").to_string(),
+        MappedLocalTime::Single(_) => format!("{clock}{fraction}"),
+        _ => format!("{clock}{fraction}{}", local.format("%:z")),
     }
 }
 
@@ -49,7 +63,7 @@ fn clock(text: &str) -> Option<(NaiveTime, i64, Option<FixedOffset>)> {
         Some((time, seconds, offset))
     };
     // The names in `.snapshot` have dots.
-    let exact = with("%H:%M:%S", 1).or_else(|| with("%H.%M.%S", 1));
+    let exact = with("%H:%M:%S%.f", 1).or_else(|| with("%H.%M.%S", 1));
     exact.or_else(|| with("%H:%M", 60))
 }
 
@@ -116,6 +130,17 @@ fn read<Zone: TimeZone>(text: &str, now: &DateTime<Zone>) -> Option<((i64, i64),
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_printed_time_is_read_back() {
+        let at = |seconds, nanos| Timestamp { seconds, nanos };
+        let time = at(1_709_210_096, 5);
+        for text in [local(time), local_exact(time)] {
+            let read = parse(&text, at(1_800_000_000, 0)).unwrap();
+            assert_eq!(*read.start(), at(time.seconds, 0), "{text}");
+        }
+        assert!(local(at(i64::MAX, 0)).ends_with(" UTC"));
+    }
 
     #[test]
     fn times_are_read_as_people_type_them() {

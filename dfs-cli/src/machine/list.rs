@@ -1,14 +1,19 @@
 //! Dispatches `dfs machine`, and lists the machines and the events.
 
-use super::{maintenance, retire, upkeep};
+use super::{maintenance, mounts, retire, upkeep};
 use crate::{
     admin::{Admin, ask},
     args,
     failure::Failure,
+    history::times::local,
     text::{print, printable, table},
 };
-use dfs_host::report::{machine_cells, moment};
-use dfs_proto::service::{ClusterEvent, MachineStatus, MasterRole, MountState};
+use chrono::NaiveDateTime;
+use dfs_host::report::machine_cells;
+use dfs_proto::{
+    service::{ClusterEvent, MachineStatus, MasterRole, MountState, MountStatus},
+    time::Timestamp,
+};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, io::Write};
 
@@ -28,16 +33,24 @@ pub(crate) async fn run(args: &args::Machines, out: &mut dyn Write) -> Result<()
 async fn list(args: &args::MachineList, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.listing.master).await?;
     let all = admin.fleet().await?.machines;
+    let mut mounts = admin.condition(false).await?.mounts;
+    mounts.retain(|one| one.state == MountState::Serves);
     let headings = ["MACHINE", "STATE", "ROLES", "ADDRESS", "BUILD"];
     match args.listing.json {
-        true => print(out, all.iter().map(as_json).collect::<Value>())?,
-        false => print(out, table(headings, all.iter().map(machine_cells)))?,
+        true => print(
+            out,
+            all.iter()
+                .map(|one| as_json(one, &mounts))
+                .collect::<Value>(),
+        )?,
+        false => print(
+            out,
+            table(headings, all.iter().map(|one| cells(one, &mounts))),
+        )?,
     }
     if !args.check {
         return Ok(());
     }
-    let mut mounts = admin.condition(false).await?.mounts;
-    mounts.retain(|one| one.state == MountState::Serves);
     let builds = all.iter().flat_map(|one| &one.builds);
     let builds = BTreeSet::from_iter(builds.chain(mounts.iter().map(|one| &one.health.build)));
     let why = match all
@@ -51,7 +64,26 @@ async fn list(args: &args::MachineList, out: &mut dyn Write) -> Result<(), Failu
     Err(Failure::Needed(printable(why.as_bytes())))
 }
 
-fn as_json(one: &MachineStatus) -> Value {
+fn mount_builds<'a>(machine: &MachineStatus, mounts: &'a [MountStatus]) -> BTreeSet<&'a str> {
+    let own = mounts.iter().filter(|one| one.machine == machine.name);
+    own.map(mounts::build).collect()
+}
+
+/// The last cell names each build once: those of the daemons, then the other ones of the mounts.
+fn cells(one: &MachineStatus, mounts: &[MountStatus]) -> [String; 5] {
+    let [name, state, roles, hosts, _] = machine_cells(one);
+    let others = mount_builds(one, mounts)
+        .into_iter()
+        .filter(|build| !one.builds.contains(*build));
+    let builds = one
+        .builds
+        .iter()
+        .cloned()
+        .chain(others.map(|build| format!("mount {build}")));
+    [name, state, roles, hosts, Vec::from_iter(builds).join(", ")]
+}
+
+fn as_json(one: &MachineStatus, mounts: &[MountStatus]) -> Value {
     json!({
         "name": one.name,
         "state": one.state(),
@@ -62,6 +94,7 @@ fn as_json(one: &MachineStatus) -> Value {
         "mounts": one.mounts,
         "addresses": one.addresses,
         "builds": one.builds,
+        "mount_builds": mount_builds(one, mounts),
     })
 }
 
@@ -86,9 +119,68 @@ pub(crate) async fn events(args: &args::Events, out: &mut dyn Write) -> Result<(
         false => print(
             out,
             table(
-                ["TIME (UTC)", "KIND", "EVENT"],
-                all.map(|one| [moment(one.at), one.kind, one.text]),
+                ["TIME", "KIND", "EVENT"],
+                all.map(|one| [local(one.at), one.kind, with_local_time(one.text)]),
             ),
         ),
+    }
+}
+
+/// Converts the end of an absence, which the master records in UTC.
+fn with_local_time(event: String) -> String {
+    let converted = event
+        .rsplit_once(" is away until ")
+        .and_then(|(name, rest)| {
+            let until = NaiveDateTime::parse_from_str(rest, "%F %T UTC at most").ok()?;
+            let until = local(Timestamp {
+                seconds: until.and_utc().timestamp(),
+                nanos: 0,
+            });
+            Some(format!("{name} is away until {until} at most"))
+        });
+    converted.unwrap_or(event)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::mount::MountHealth;
+
+    #[test]
+    fn a_machine_shows_the_builds_of_its_mounts() {
+        let machine = MachineStatus {
+            name: "a".to_owned(),
+            builds: ["0.4.0".to_owned()].into(),
+            ..MachineStatus::default()
+        };
+        let mounts =
+            [("a", "0.4.0"), ("a", "0.3.0"), ("b", "0.5.0")].map(|(machine, build)| MountStatus {
+                machine: machine.to_owned(),
+                state: MountState::Serves,
+                health: MountHealth {
+                    build: build.to_owned(),
+                    ..MountHealth::default()
+                },
+                crashes: 0,
+                has_aborted: false,
+            });
+        assert_eq!(cells(&machine, &mounts)[4], "0.4.0, mount 0.3.0");
+        assert_eq!(
+            as_json(&machine, &mounts)["mount_builds"],
+            json!(["0.3.0", "0.4.0"])
+        );
+    }
+
+    #[test]
+    fn an_absence_ends_at_a_local_time() {
+        let event = "a is away until 1970-01-02 00:00:00 UTC at most".to_owned();
+        let until = local(Timestamp {
+            seconds: 86_400,
+            nanos: 0,
+        });
+        assert_eq!(
+            with_local_time(event),
+            format!("a is away until {until} at most")
+        );
     }
 }

@@ -46,20 +46,25 @@ fn starter(one: &MountStatus) -> Option<&'static str> {
     })
 }
 
+/// The build, which old mounts do not report.
+pub(super) fn build(one: &MountStatus) -> &str {
+    let build = Some(&*one.health.build).filter(|build| !build.is_empty());
+    build.unwrap_or("0.2.0 or earlier")
+}
+
 fn cells(one: &MountStatus) -> [String; 6] {
     let unsent = if one.health.has_unsent {
         ", with unsent changes"
     } else {
         ""
     };
-    let build = Some(&*one.health.build).filter(|build| !build.is_empty());
     [
         one.machine.clone(),
         one.health.point.clone(),
         format!("{}{unsent}", one.state.word()),
         starter(one).unwrap_or("no").to_owned(),
         one.crashes.to_string(),
-        build.unwrap_or("0.2.0 or earlier").to_owned(),
+        build(one).to_owned(),
     ]
 }
 

@@ -1,7 +1,6 @@
 //! `dfs manual`: writes the man pages and the completion scripts for a package.
 
 mod command;
-mod examples;
 mod page;
 mod programs;
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Renders one man page: clap_mangen's sections, then notes, variables, examples and references.
 
-use super::examples::{EXAMPLES, Example, INTRODUCTORY};
+use crate::args::{Example, examples_of};
 use clap::Command;
 use clap_mangen::{
     Man,
@@ -43,16 +43,7 @@ impl Page {
 
     /// The examples that run this command or one of its subcommands.
     pub(super) fn examples(&self) -> impl Iterator<Item = &'static Example> {
-        let offered = match self.name() {
-            "dfs" => &EXAMPLES[..INTRODUCTORY],
-            _ => EXAMPLES,
-        };
-        offered.iter().filter(|(line, _)| {
-            let rest = line
-                .trim_start_matches("sudo ")
-                .strip_prefix(self.invocation());
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
-        })
+        examples_of(self.invocation())
     }
 
     /// The page as roff source.

@@ -112,7 +112,7 @@ fn mount_script() -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manual::examples::EXAMPLES;
+    use crate::args::EXAMPLES;
 
     #[test]
     fn every_example_is_a_valid_command() {

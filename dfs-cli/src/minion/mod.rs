@@ -6,8 +6,8 @@ use crate::{
     args,
     failure::{Failure, machine},
     place,
-    status::{failed_disks, minions},
-    text::count,
+    status::{failed_disks, minions, minions_json},
+    text::{count, print},
 };
 use dfs_host::progress::{Progress, Unit};
 use dfs_host::report::{is_drained, last_copies_lines, minion_drain_note};
@@ -34,8 +34,11 @@ pub(crate) async fn run(args: &args::Minion, out: &mut dyn Write) -> Result<(), 
     }
 }
 
-async fn list(args: &args::MinionList, out: &mut dyn Write) -> Result<(), Failure> {
+async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
     let status = Admin::of(&args.master).await?.status().await?;
+    if args.json {
+        return print(out, minions_json(&status));
+    }
     let page = [minions(&status), failed_disks(&status)].concat();
     out.write_all(page.as_bytes()).map_err(machine("print"))
 }

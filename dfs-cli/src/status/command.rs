@@ -45,15 +45,13 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
             &sentence,
             (snapshots.as_ref(), cold.as_ref()),
         ),
-        false => {
-            page::render(
-                &status,
-                &group,
-                &admin.address.to_string(),
-                &sentence,
-                (snapshots.as_ref(), cold.as_ref()),
-            ) + &page::advice("NOTE", &fleet.notes)
-        }
+        false => page::render(
+            &status,
+            (&group, &fleet),
+            &admin.address.to_string(),
+            (snapshots.as_ref(), cold.as_ref()),
+            args.details,
+        ),
     };
     writeln!(out, "{}", text.trim_end()).map_err(machine("print"))?;
     match args.check && health != Health::Well {

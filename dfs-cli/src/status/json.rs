@@ -44,7 +44,7 @@ pub(crate) fn render(
         "copies": status.copies,
         "copies_min": status.copies_min,
         "masters": masters(group),
-        "minions": status.minions.iter().map(|one| minion(one, status)).collect::<Vec<_>>(),
+        "minions": minions(status),
         "sessions": status.sessions.iter().map(session).collect::<Vec<_>>(),
         "blocks": status.blocks,
         "endangered": status.under_replicated,
@@ -102,6 +102,15 @@ fn security(security: &Security) -> Value {
         "listen": security.listen,
         "awaited": security.awaited,
     })
+}
+
+/// The minions as an array.
+pub(crate) fn minions(status: &Status) -> Value {
+    status
+        .minions
+        .iter()
+        .map(|one| minion(one, status))
+        .collect()
 }
 
 fn minion(minion: &MinionStatus, status: &Status) -> Value {

@@ -8,6 +8,6 @@ mod page;
 mod reach;
 
 pub(crate) use command::{after_start, run};
-pub(crate) use json::masters as masters_json;
+pub(crate) use json::{masters as masters_json, minions as minions_json};
 pub(crate) use page::{failed_disks, minions};
 pub(crate) use reach::check_reach;

@@ -6,24 +6,29 @@ use crate::{
     text::{Table, count, printable, shell_word, span, thousands},
 };
 use dfs_host::{
-    report::{cold_line, minion_state},
+    report::{Health, cold_line, health, minion_state},
     settings::show_bytes,
 };
 use dfs_proto::service::Alarm;
 use dfs_proto::{
     log::StandbyStatus,
-    service::{ColdStatus, GroupStatus, MinionStatus, Status},
+    service::{ColdStatus, Fleet, GroupStatus, MinionStatus, Status},
 };
-use std::fmt::Write;
+use std::{collections::BTreeSet, fmt::Write};
 
-/// The whole page.
+/// The notes that the page of a healthy cluster has room for.
+const NOTES_MAX: usize = 3;
+
+/// The whole page. Without details, only a cluster that needs attention gets tables.
 pub(crate) fn render(
     status: &Status,
-    group: &GroupStatus,
+    (group, fleet): (&GroupStatus, &Fleet),
     address: &str,
-    sentence: &str,
     space: (Option<&Summary>, Option<&ColdStatus>),
+    has_details: bool,
 ) -> String {
+    let (health, sentence) = health(status, fleet);
+    let has_tables = has_details || health != Health::Well;
     let mut page = String::new();
     let mut section = |text: String| {
         if !text.is_empty() {
@@ -38,23 +43,73 @@ pub(crate) fn render(
             .map(|notice| printable(notice.as_bytes()))
             .unwrap_or_default(),
     );
-    section(format!(
-        "{sentence}\n\n{}",
-        summary(status, group, address, space)
-    ));
-    if group.masters.len() > 1 {
-        section(leader::table(group));
+    section(sentence);
+    section(match has_details {
+        true => summary(status, group, address, space),
+        false => brief(status, (group, fleet), address, space),
+    });
+    if has_tables {
+        if group.masters.len() > 1 {
+            section(leader::table(group));
+        }
+        section(minions(status));
+        section(failed_disks(status));
+        section(under_replicated(status));
     }
-    section(minions(status));
-    section(failed_disks(status));
-    section(under_replicated(status));
     section(repairs(status));
-    if group.voters().1 <= 1 {
-        section(standby_copies(status));
+    if has_details {
+        if group.voters().1 <= 1 {
+            section(standby_copies(status));
+        }
+        section(sessions(status));
     }
-    section(sessions(status));
     section(advice("ALARM", &status.alarms));
+    let room = if has_tables { usize::MAX } else { NOTES_MAX };
+    let (notes, hidden) = fleet.notes.split_at(fleet.notes.len().min(room));
+    section(advice("NOTE", notes));
+    if !has_tables {
+        section(match hidden.len() as u64 {
+            0 => "`dfs status --details` lists the masters, minions and mounts.".to_owned(),
+            more => format!("`dfs status --details` has {}.", count(more, "more note")),
+        });
+    }
     page
+}
+
+/// The summary in everyday words. Its length does not depend on the cluster's size.
+fn brief(
+    status: &Status,
+    (group, fleet): (&GroupStatus, &Fleet),
+    address: &str,
+    (snapshots, cold): (Option<&Summary>, Option<&ColdStatus>),
+) -> String {
+    let space = &status.space;
+    let mut text = format!(
+        "space     {} used, {} free of {}\n\
+         files     {} including directories; new data is stored {}\n",
+        show_bytes(space.bytes_total.saturating_sub(space.bytes_free)),
+        show_bytes(space.bytes_free),
+        show_bytes(space.bytes_total),
+        thousands(space.inodes_used),
+        times(status.copies),
+    );
+    let cold = cold.filter(|cold| !cold.shapes.is_empty() || cold.due_bytes > 0);
+    text.extend(cold.map(|cold| format!("cold      {}\n", cold_line(cold, status))));
+    text.extend(snapshots.map(|snapshots| snapshots.lines(false)));
+    let hosts = BTreeSet::from_iter(status.minions.iter().map(|one| &one.host));
+    let draining = match status.minions.iter().filter(|one| one.drains).count() {
+        0 => String::new(),
+        number => format!(", {number} draining or drained"),
+    };
+    let (minions, hosts) = (status.minions.len(), count(hosts.len() as u64, "machine"));
+    text += &format!("minions   {minions} on {hosts}{draining}\n");
+    let mounts: u32 = fleet.machines.iter().map(|one| one.mounts).sum();
+    text.extend((mounts > 0).then(|| format!("mounts    {mounts}\n")));
+    text += &format!("master    {address}\n");
+    text.extend((group.voters().1 > 1).then(|| format!("masters   {}\n", leader::margin(group))));
+    text += &format!("build     {}, up {}\n", status.build, span(status.up_ms));
+    text.extend(status.page.as_deref().map(page_line));
+    text
 }
 
 fn summary(
@@ -63,7 +118,7 @@ fn summary(
     address: &str,
     (snapshots, cold): (Option<&Summary>, Option<&ColdStatus>),
 ) -> String {
-    let snapshots = snapshots.map(Summary::lines).unwrap_or_default();
+    let snapshots = snapshots.map(|all| all.lines(true)).unwrap_or_default();
     let cold = cold
         .map(|cold| format!("cold      {}\n", cold_line(cold, status)))
         .unwrap_or_default();
@@ -294,7 +349,7 @@ fn sessions(status: &Status) -> String {
 }
 
 /// Alarms or notes, each with its remedy.
-pub(super) fn advice(label: &str, alarms: &[Alarm]) -> String {
+fn advice(label: &str, alarms: &[Alarm]) -> String {
     let mut text = String::new();
     for alarm in alarms {
         writeln!(text, "{label:7}{}\n       {}", alarm.what, alarm.remedy)
@@ -307,19 +362,45 @@ pub(super) fn advice(label: &str, alarms: &[Alarm]) -> String {
 mod tests {
     use super::*;
     use crate::status::health_tests::cluster;
-    use dfs_host::report::health;
     use dfs_proto::{minion::Liveness, service::Alarm};
 
-    #[test]
-    fn a_healthy_cluster_is_rendered() {
-        let status = cluster();
-        let page = render(
-            &status,
-            &GroupStatus::default(),
+    fn page(status: &Status, fleet: &Fleet, has_details: bool) -> String {
+        let group = GroupStatus::default();
+        render(
+            status,
+            (&group, fleet),
             "10.0.0.9:7400",
-            &health(&status, &Default::default()).1,
             (None, None),
+            has_details,
+        )
+    }
+
+    #[test]
+    fn a_healthy_cluster_of_any_size_fits_a_small_screen() {
+        let mut status = cluster();
+        status.minions = vec![status.minions[0].clone(); 50];
+        status.sessions = vec![status.sessions[0].clone(); 50];
+        let fleet = Fleet {
+            notes: vec![Alarm::default(); 50],
+            ..Fleet::default()
+        };
+        assert_eq!(page(&status, &fleet, true).matches("NOTE").count(), 50);
+        let page = page(&status, &fleet, false);
+        assert!(
+            page.starts_with("healthy: all 50 minions are alive"),
+            "{page}"
         );
+        assert!(page.contains("47 more notes"), "{page}");
+        assert!(page.lines().count() < 24, "{page}");
+        assert!(page.lines().all(|line| line.len() <= 80), "{page}");
+        for word in ["log", "session", "inode", "replica"] {
+            assert!(!page.to_lowercase().contains(word), "{word} in\n{page}");
+        }
+    }
+
+    #[test]
+    fn the_details_of_a_healthy_cluster_are_rendered() {
+        let page = page(&cluster(), &Fleet::default(), true);
         let first = page.lines().next().expect("has a line");
         assert!(first.starts_with("healthy: "), "{page}");
         for part in [
@@ -356,13 +437,8 @@ mod tests {
             remedy: "Delete files or give it space.".to_owned(),
             ..Alarm::default()
         });
-        let page = render(
-            &status,
-            &GroupStatus::default(),
-            "m:1",
-            "failing: x.",
-            (None, None),
-        );
+        assert!(page(&status, &Fleet::default(), true).contains("no sessions"));
+        let page = page(&status, &Fleet::default(), false);
         for part in [
             "1  dead",
             "disk /data of minion 2 is out of service: input/output error",
@@ -370,7 +446,6 @@ mod tests {
             "3  draining",
             "repair: 1 block to be copied, 1 under way, 40.0 MiB/s, about 3 min left; 77 made \
              since the master started (3.00 GiB)",
-            "no sessions",
             "ALARM  The disk of the master is full.\n       Delete files",
         ] {
             assert!(page.contains(part), "{part:?} in\n{page}");

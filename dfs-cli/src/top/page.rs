@@ -1,7 +1,10 @@
 //! Renders an overview as three tables. Their columns have fixed widths, so that a live view holds
 //! still.
 
-use crate::text::{count, moment, printable, span};
+use crate::{
+    history::times::local,
+    text::{count, printable, span},
+};
 use console::measure_text_width;
 use dfs_host::settings::show_bytes;
 use dfs_proto::activity::{DirectoryLoad, Load, MinionLoad, MountLoad, Overview, Rates, Waiting};
@@ -55,8 +58,8 @@ pub(super) fn render(overview: &Overview, size: Size) -> String {
     let room = size.rows.saturating_sub(1 + 2 * tables.len());
     let shares = share(room, tables.each_ref().map(|(_, _, rows)| rows.len()));
     let mut page = format!(
-        "{} UTC: {}, {}\n",
-        moment(overview.now),
+        "{}: {}, {}\n",
+        local(overview.now),
         count(overview.mounts.len() as u64, "mount"),
         count(overview.minions.len() as u64, "minion"),
     );
@@ -232,7 +235,7 @@ mod tests {
     #[test]
     fn the_page_escapes_names_and_marks_omissions() {
         let (rows, columns) = (11, 80);
-        let expected = r"1970-01-01 00:00:00 UTC: 1 mount, 1 minion
+        let expected = r": 1 mount, 1 minion
 
   OPS/S    READ/S   WRITE/S  LATENCY     WAITING    UNSENT  MOUNT
    1200       0 B  3.00 MiB   1.5 ms  3 (12.0 s)  2.00 KiB  a\x1b[2J:/mnt\n
@@ -244,7 +247,10 @@ mod tests {
    1200       0 B  3.00 MiB   1.5 ms  inode 1
    1200       0 B  3.00 MiB   1.5 ms  /写真写真写真…真写真写真写真写真写真写真/2
 ";
-        assert_eq!(render(&overview(), Size { rows, columns }), expected);
+        assert_eq!(
+            render(&overview(), Size { rows, columns }),
+            local(overview().now) + expected
+        );
     }
 
     #[test]

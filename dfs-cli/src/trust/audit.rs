@@ -5,7 +5,8 @@ use crate::admin::ask;
 use crate::{
     args,
     failure::Failure,
-    text::{Table, moment, print, printable},
+    history::times::local,
+    text::{Table, print, printable},
 };
 use dfs_proto::service::AuditEntry;
 use dfs_proto::{id::InodeId, service::INODES_PER_QUESTION_MAX};
@@ -23,10 +24,10 @@ pub(crate) async fn run(args: &args::Listing, out: &mut dyn Write) -> Result<(),
         return print(out, entries.iter().map(as_json).collect::<Value>());
     }
     name_directories(&trust, &mut entries).await;
-    let mut table = Table::new(&["TIME (UTC)", "BY", "ACTION", "DETAIL"]);
+    let mut table = Table::new(&["TIME", "BY", "ACTION", "DETAIL"]);
     for entry in entries {
         let cells = [
-            moment(entry.at),
+            local(entry.at),
             entry.actor.to_string(),
             entry.action,
             entry.detail,

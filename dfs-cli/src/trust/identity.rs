@@ -7,7 +7,8 @@ use super::{
 use crate::{
     args,
     failure::Failure,
-    text::{Table, moment, print, printable},
+    history::times::local,
+    text::{Table, print, printable},
 };
 use dfs_proto::service::{IdentityState, IdentityStatus, Rights};
 use dfs_trust::{IdentityId, Role};
@@ -96,7 +97,7 @@ fn show(all: &[IdentityStatus], json: bool, out: &mut dyn Write) -> Result<(), F
                 .map_or(role.to_string(), |number| format!("{role} {number}")),
             state(one).to_owned(),
             one.links.to_string(),
-            moment(one.joined),
+            local(one.joined),
             rights(one),
         ]);
     }

@@ -9,14 +9,16 @@ use crate::{
     mounts,
     place::{self, Place},
     status::check_reach,
-    text::printable,
+    text::{print, printable, verbatim},
 };
 use dfs_proto::attr::FileKind;
 use facts::Facts;
+use serde_json::json;
 use std::{io::Write, time::Duration};
 
 /// Runs `dfs why`.
-pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) async fn run(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
+    let (is_json, args) = (args.json, &args.named);
     let place = place::place(&args.master, &args.path)?;
     let mounted = place.mounted.as_deref();
     let (sentences, failed) = match diagnose(&place, args.master.timeout).await {
@@ -27,6 +29,13 @@ pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), F
         }
         Err(failure) => return Err(failure),
     };
+    if is_json {
+        print(
+            out,
+            json!({ "path": verbatim(&place.path), "findings": sentences }),
+        )?;
+        return failed;
+    }
     if !sentences.is_empty() {
         writeln!(out, "{}", printable(&place.path)).map_err(machine("print"))?;
     }

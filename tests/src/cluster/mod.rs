@@ -312,11 +312,11 @@ impl Cluster {
         assert_eq!(fs::read_dir(&marker).expect("reads").count(), 0);
         let read = fs::metadata(&marker).expect("there").st_atime_nsec();
         let ask = self.dfs("stat /read-last");
-        let expected = format!(".{read:09} UTC");
+        let expected = format!(".{read:09}");
         wait::until(START, "access times", || {
             let said = shell::ok(&ask);
             let mut lines = said.lines();
-            lines.any(|line| line.starts_with("accessed") && line.ends_with(&expected))
+            lines.any(|line| line.starts_with("accessed") && line.contains(&expected))
         });
         fs::remove_dir(&marker).expect("removed");
     }

@@ -205,7 +205,7 @@ fn the_command_works_inside_and_outside_a_mount() {
             "200,000 bytes",
         ),
         (format!("locate {at}/sub/small"), "inline"),
-        ("status --master MASTER".to_owned(), "mount of"),
+        ("status --details --master MASTER".to_owned(), "mount of"),
     ] {
         let says = says.trim_start_matches('(');
         let ended = dfs(&line.replace("MASTER", &master));

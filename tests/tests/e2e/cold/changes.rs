@@ -40,7 +40,7 @@ mod waiting {
     fn a_policy_codes_a_directory_strengthens_it_and_reverses_it() {
         let mut cluster = cluster(6);
         write(&mut cluster);
-        assert!(dfs(&cluster, "status").contains("cold      none; the disks are"));
+        assert!(dfs(&cluster, "status --details").contains("cold      none; dfs fills"));
         for (arguments, why) in [
             ("policy set /file --cold now", "not a directory"),
             ("cold rack-losses 1", "1 of 1 racks"),

@@ -75,7 +75,7 @@ mod waiting_as_root {
             (&1.into(), &1.into())
         );
         a.ok("dfs machine back c");
-        a.until("dfs status | grep 'under-replicated blocks: none'");
+        a.until("dfs status --details | grep 'under-replicated blocks: none'");
         a.ok("dfs status > said; $(grep -o 'dfs machine retire c' said)");
         a.fails("dfs machine can-stop c", "there are: a, b");
     }
@@ -161,7 +161,7 @@ mod waiting_as_root {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         one_master(&[&a, &b, &c]);
         a.ok("dfs authority export ../b/saved");
-        a.until("test $(dfs status | grep -c 'on [bc]: up to date') = 2");
+        a.until("test $(dfs status --details | grep -c 'on [bc]: up to date') = 2");
         ["master", "minion"]
             .iter()
             .for_each(|daemon| kill(&a, daemon));

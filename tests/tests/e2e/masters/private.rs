@@ -81,7 +81,7 @@ mod as_root {
             closing list 1 master list; grep '3 of 3 answer' said
             closing choice 1 master lead master-2; grep 'master-2 leads' said
             closing handover 2 master lead master-3; grep 'master-3 leads' said
-            closing status 2 status; grep master-3 said"#
+            closing status 2 status --details; grep master-3 said"#
         ));
     }
 
@@ -146,7 +146,7 @@ mod as_root {
                 echo $round > dfs/later; sync dfs/later; dfs up --masters 3; whole
             done
             crash "$DATA"/run/master*.pid; rm -r "$DATA"/master{,-?}; dfs restore saved --data "$DATA/master"
-            dfs up; soon "test \$(dfs status | grep -c '[0-9]  alive ') = 3"
+            dfs up; soon "test \$(dfs status --details | grep -c '[0-9]  alive ') = 3"
             dfs umount dfs; dfs up; seq 100000 | cmp - dfs/numbers; test ! -e dfs/later"#,
         );
     }
@@ -162,7 +162,7 @@ mod as_root {
             dfs master lead master-3; dfs master remove master-3; dfs master remove master-2
             soon 'test $(pgrep -r R,S,D -cx dfs-master) = 1'; echo later > dfs/later; sync dfs/later
             crash "$DATA/run/master.pid"; dfs up; test $(pgrep -r R,S,D -cx dfs-master) = 1
-            grep later dfs/later; soon "dfs status | grep 'up to date'"; dfs check"#,
+            grep later dfs/later; soon "dfs status --details | grep 'up to date'"; dfs check"#,
         );
     }
 }

@@ -1,6 +1,7 @@
-//! Tests man pages, completion, progress and the benchmark.
+//! Tests man pages, completion, listings, progress and the benchmark.
 
 mod bench;
 mod completion;
+mod listings;
 mod manual;
 mod progress;

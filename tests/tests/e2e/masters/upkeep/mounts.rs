@@ -92,6 +92,7 @@ mod waiting_as_root {
             other/dfs mount mnt/dfs"#);
         printed(&a, kind::MOUNT_OUTDATED, "reload");
         a.fails("dfs machine list --check", "builds differ");
+        a.ok("dfs machine list | grep ', mount 9'");
         a.ok("cp $DFS_BIN/dfs other/new; mv other/new other/dfs");
         obey(&a, kind::MOUNT_OUTDATED, "reload");
         a.ok("dfs machine list --check");

@@ -27,7 +27,7 @@ mod as_root {
             );
         }
         beta.ok("rm mnt/dfs/precious");
-        beta.until("dfs status | grep ' 1 inode$'");
+        beta.until("dfs status --details | grep ' 1 inode$'");
         beta.ok(&format!(
             "{join}; touch mnt/dfs/shared; test ! -e var/lib/dfs/authority/ca.key"
         ));

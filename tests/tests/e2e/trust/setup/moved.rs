@@ -18,7 +18,7 @@ fn start(machine: &Machine, name: &str, line: &str) {
 
 fn await_standbys(master: &Machine, hosts: &str) {
     master.until(&format!(
-        "test $(dfs status | grep -cE '^  minion [0-9]+ on ({hosts}): ') = 2"
+        "test $(dfs status --details | grep -cE '^  minion [0-9]+ on ({hosts}): ') = 2"
     ));
 }
 

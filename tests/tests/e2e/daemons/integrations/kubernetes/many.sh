@@ -25,7 +25,7 @@ done
 pod all a v21 "$mounts" "$volumes"
 ready all
 inside all 'for volume in /v[0-9]*; do seq 9999 > $volume/file; done'
-[ "$(dfs status | grep -c ' a  *mount of')" = 1 ]
+[ "$(dfs status --details | grep -c ' a  *mount of')" = 1 ]
 kib=$(on a sh -c 'for pid in $(pgrep -f "^(dfs-kubernetes (node|fdstore)|dfs-fuse)"); do cat /proc/$pid/smaps_rollup; done' \
     | awk '/^Pss:/ { sum += $2 } END { print sum }')
 echo "the node's processes use $((kib / 1024)) MiB"

@@ -73,7 +73,7 @@ fn containers_form_a_secured_cluster_that_survives_their_replacement() {
         }
         start_members
         within mount cp /usr/bin/bash /mnt/dfs/
-        within master dfs status | tee status
+        within master dfs status --details | tee status
         fails grep ^OPEN status
         [[ $for_minion = *10.9.0.1:${ports[0]}/* ]]
         grep 10.9.0.2:${ports[1]} status

@@ -36,7 +36,7 @@ fn an_upgrade_from_the_release_preserves_data_and_settings() {
         r#"start() {
             dfs-master --config /etc/dfs/master.toml 2>> /srv/log & master=$!
             dfs-minion --config /etc/dfs/minion.toml 2>> /srv/log & minion=$!
-            eventually sh -c 'dfs status --master 127.0.0.1:7400 | grep "^ *1  *alive"'
+            eventually sh -c 'dfs minion list --master 127.0.0.1:7400 | grep "^ *1  *alive"'
             mount -t dfs 127.0.0.1:7400 /mnt
         }
         echo 'copies = 1' >> /etc/dfs/master.toml; echo 'rack = "r1"' >> /etc/dfs/minion.toml

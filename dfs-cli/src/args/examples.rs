@@ -1,12 +1,24 @@
-//! The examples of all man pages. Each appears on the pages of the command that it runs.
+//! The examples of `--help` and of all man pages. Each appears with the command that it runs.
 
 /// A command line and its purpose.
-pub(super) type Example = (&'static str, &'static str);
+pub(crate) type Example = (&'static str, &'static str);
 
-/// dfs(1) shows only this many examples, from the start of the list.
-pub(super) const INTRODUCTORY: usize = 4;
+/// `dfs` itself shows only this many examples, from the start of the list.
+const INTRODUCTORY: usize = 4;
 
-pub(super) const EXAMPLES: &[Example] = &[
+/// The examples that run a command, such as `dfs minion`, or one of its subcommands.
+pub(crate) fn examples_of(invocation: &str) -> impl Iterator<Item = &'static Example> {
+    let offered = match invocation {
+        "dfs" => &EXAMPLES[..INTRODUCTORY],
+        _ => EXAMPLES,
+    };
+    offered.iter().filter(move |(line, _)| {
+        let rest = line.trim_start_matches("sudo ").strip_prefix(invocation);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+    })
+}
+
+pub(crate) const EXAMPLES: &[Example] = &[
     (
         "dfs up",
         "Start a file system for this user, mounted on ~/dfs.",
@@ -19,6 +31,27 @@ pub(super) const EXAMPLES: &[Example] = &[
     (
         "dfs why /mnt/dfs/report.pdf",
         "Explain why a file is blocked.",
+    ),
+    (
+        "dfs status --details",
+        "List every master, minion and session.",
+    ),
+    (
+        "sudo dfs identity list",
+        "Show each identity's role and rights.",
+    ),
+    ("dfs snapshot list", "List the snapshots."),
+    (
+        "dfs minion list",
+        "Show each minion's state and free space.",
+    ),
+    (
+        "dfs mounts",
+        "List this machine's mounts, and their blocked operations.",
+    ),
+    (
+        "sudo dfs mount /mnt/dfs",
+        "Mount the file system that this machine has joined.",
     ),
     (
         "dfs down",
@@ -136,11 +169,11 @@ pub(super) const EXAMPLES: &[Example] = &[
     ("dfs conflicts", "List your files that were set aside."),
     (
         "dfs conflicts take /mnt/dfs/dfs-conflicts/laptop-1000",
-        "Move those files to their places, where these are free.",
+        "Move files that were set aside to their places, where these are free.",
     ),
     (
         "dfs conflicts discard /mnt/dfs/dfs-conflicts/laptop-1000",
-        "Remove those files.",
+        "Remove files that were set aside.",
     ),
     (
         "sudo dfs kubernetes --image registry.example/dfs:0.3.0",
@@ -163,7 +196,10 @@ pub(super) const EXAMPLES: &[Example] = &[
         "sudo dfs snapshot create before-upgrade",
         "Take a snapshot that stays.",
     ),
-    ("sudo dfs snapshot remove before-upgrade", "Let it expire."),
+    (
+        "sudo dfs snapshot remove before-upgrade",
+        "Let a named snapshot expire.",
+    ),
     (
         "dfs diff thesis --from 9:00",
         "List the changes since nine o'clock.",
@@ -199,7 +235,7 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Move a disk's blocks to its successor.",
     ),
     ("sudo dfs disk drain /disk2/dfs --wait", "Empty a disk."),
-    ("sudo dfs disk undrain /disk2/dfs", "Cancel that."),
+    ("sudo dfs disk undrain /disk2/dfs", "Cancel a disk's drain."),
     (
         "sudo dfs machine away store3 --for 2h",
         "Prepare a longer maintenance.",
@@ -241,6 +277,78 @@ pub(super) const EXAMPLES: &[Example] = &[
         "dfs completions fish > ~/.config/fish/completions/dfs.fish",
         "For fish.",
     ),
+    ("dfs up --metrics", "Also serve the status page."),
+    (
+        "dfs up --masters 3",
+        "Try a group of masters on one machine.",
+    ),
+    (
+        "dfs up ~/scratch --data /disk/scratch --minions 5 --copies 2",
+        "Start a second file system, on another disk.",
+    ),
+    (
+        "dfs stat /mnt/dfs/report.pdf",
+        "Show a file's attributes as the master has them.",
+    ),
+    (
+        "sudo dfs audit",
+        "List the joins, revocations and changes of rights.",
+    ),
+    (
+        "sudo dfs identity confirm --all",
+        "Readmit all machines after a restore.",
+    ),
+    (
+        "sudo dfs identity add client builder --below /builds",
+        "Admit a client that an external issuer certifies.",
+    ),
+    (
+        "sudo dfs authority renew",
+        "Replace the authority while the cluster runs.",
+    ),
+    (
+        "sudo dfs authority status",
+        "Show the progress of a renewal.",
+    ),
+    (
+        "sudo dfs authority issuer /root/dfs-issuer",
+        "Make a CA for Vault or cert-manager.",
+    ),
+    (
+        "sudo dfs snapshot floor 100GiB",
+        "Protect that much old content from eviction.",
+    ),
+    (
+        "dfs quota show /mnt/dfs/projects/web",
+        "Show the quotas that limit a path.",
+    ),
+    ("dfs quota list --json", "List all quotas for a script."),
+    (
+        "dfs quota remove /mnt/dfs/projects",
+        "Lift a directory's limits.",
+    ),
+    (
+        "dfs policy show /mnt/dfs/scratch/job",
+        "Show the policy that applies to a path.",
+    ),
+    ("dfs policy list", "List the directories with a policy."),
+    (
+        "dfs policy remove /mnt/dfs/scratch",
+        "Return to the parent's policy.",
+    ),
+    (
+        "dfs cold show",
+        "Show the coded data and the space that it saves.",
+    ),
+    (
+        "sudo dfs cold after 30d",
+        "Code the files that have not changed for a month.",
+    ),
+    (
+        "sudo dfs cold rack-losses 1",
+        "Allow wider stripes that survive the loss of one rack.",
+    ),
+    ("dfs minion undrain 3", "Return minion 3 to service."),
     (
         "dfs-master --check-config /etc/dfs/master.toml",
         "Check the settings before a restart.",
