@@ -1,5 +1,6 @@
 //! The wording that `dfs status` and the master's page share: the verdict, alarms, counts and times.
 
+pub mod advice;
 mod cold;
 mod drain;
 mod eviction;

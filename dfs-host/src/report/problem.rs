@@ -1,9 +1,13 @@
 //! Every kind of alarm and note, with its subject, text, remedy and weight.
 //!
 //! Status, page, metrics, events and notifications derive from [`Problem::alarm`]. A remedy's command
-//! stands in backticks, works as printed, and names one target. Kinds are released names.
+//! stands in backticks, works as printed, and names one target. Every remedy has one, unless no action is
+//! needed. Kinds are released names.
 
-use super::text::{count, shell_word, span};
+use super::{
+    advice::{self, INVITE},
+    text::{count, shell_word, span},
+};
 use crate::{boot::unit_of, settings::show_bytes};
 use dfs_proto::{
     id::MinionId,
@@ -35,6 +39,12 @@ macro_rules! problems {
                 };
                 alarm.label.kind = kind.to_owned();
                 alarm
+            }
+
+            /// One problem of each kind. The variants 0 to 3 reach every wording.
+            #[cfg(test)]
+            fn examples(variant: u8) -> Vec<Problem> {
+                vec![$(Problem::$name { $($field: tests::Example::example(variant)),* }),+]
             }
         }
     };
@@ -98,7 +108,7 @@ fn start(starter: Starter, point: &str) -> String {
 problems! {
     AuthorityMissing AUTHORITY_MISSING "authority_missing" { folder: String } => say(
         format!("The authority is missing from {folder}: the master refuses all other machines."),
-        "Put it back and restart the master, or run `sudo dfs init` for a new one and join every machine again.",
+        format!("Put it back and restart the master with {}, or run `sudo dfs init` for a new one and join every machine again.", advice::restart("master")),
     ).failure();
     AuthorityUnexported AUTHORITY_UNEXPORTED "authority_unexported" { host: String } => say(
         "The authority has no current export: if the master is lost, every machine must join again.",
@@ -110,16 +120,16 @@ problems! {
     );
     PeerRefused PEER_REFUSED "peer_refused" { peer: String, why: String } => say(
         format!("The master refused {peer} within the last minute: {why}."),
-        "If this repeats, stop that machine's daemons or invite it; the master's log names all refused peers.",
+        format!("If this repeats, stop that machine's daemons or invite it. For all refused peers, see {}.", advice::log("master")),
     ).private();
 
     NoLeader NO_LEADER "no_leader" { host: String, margin: String } => say(
         format!("Master {host} reaches no leader: {margin}."),
-        "Start the silent masters, or repair their network.",
+        format!("Start the silent masters with {}, or repair their network.", advice::start("master")),
     ).failure();
     MastersSilent MASTERS_SILENT "masters_silent" { answering: usize, voters: usize, silent: String, margin: String } => say(
         format!("Masters answering: {answering} of {voters}; {silent}; {margin}."),
-        "Start that master. If its machine is lost, run `sudo dfs invite all` on another master, and paste that line on a new machine.",
+        format!("Start that master with {}. If its machine is lost, run `sudo dfs invite all` on another master, and paste that line on a new machine.", advice::start("master")),
     ).clause(format!("{answering} of {voters} masters answer: {silent}; {margin}"));
     TwoVoters TWO_VOTERS "two_voters" {} => say(
         "Two masters vote, so the loss of either stops the file system.",
@@ -127,63 +137,63 @@ problems! {
     );
     SpareUnreachable SPARE_UNREACHABLE "spare_unreachable" { name: String, address: String } => say(
         format!("The new master {name} cannot be reached at {address}."),
-        "Check that it runs, its `listen` and `advertise`, and the firewall.",
+        "Check with `sudo ss -ltnp` there that it listens. Then check its `listen` and `advertise`, and the firewall.",
     ).about(name);
     LearnerSilent LEARNER_SILENT "learner_silent" { name: String } => say(
         format!("Master {name} is silent, and has no vote."),
-        format!("Start it, or run `sudo dfs master remove {}`.", shell_word(&name)),
+        format!("Start it with {}, or run `sudo dfs master remove {}`.", advice::start("master"), shell_word(&name)),
     ).about(name);
     VotersShareHost VOTERS_SHARE_HOST "voters_share_host" { address: String } => say(
         format!("Several masters vote on {address}, and would be lost together."),
-        "Add a master on another machine, then remove one of these.",
+        "Add a master on another machine with `sudo dfs invite master`, then remove one of these.",
     ).about(address);
     MasterDiskSlow MASTER_DISK_SLOW "master_disk_slow" { name: String, sync_ms: u64 } => say(
         format!("The disk of master {name} takes {} for a sync.", span(sync_ms)),
-        "Check that disk, or move the master's data to a disk of its own.",
+        "Check that disk with `sudo dmesg` there, or move the master's data to a disk of its own.",
     ).about(name);
     MasterDiskFull MASTER_DISK_FULL "master_disk_full" { name: String } => say(
         format!("The disk of master {name} is full."),
-        "Make space on the disk with that master's data.",
+        "Make space on the disk with that master's data; `df -h` there shows it.",
     ).about(name);
     TablesDiffer TABLES_DIFFER "tables_differ" { name: String } => say(
         format!("The tables of master {name} differ from the leader's."),
-        "Start all masters: the minority then fetches the majority's tables.",
+        format!("Start all masters with {}: the minority then fetches the majority's tables.", advice::start("master")),
     ).about(name);
     SettingsDiffer SETTINGS_DIFFER "settings_differ" { name: String, keys: String } => say(
         format!("Master {name} and the leader differ in {keys}."),
-        "Make master.toml equal on all masters, and restart one at a time.",
+        format!("Make master.toml equal on all masters, and restart one at a time with {}.", advice::restart("master")),
     ).about(name);
     ClocksDiffer CLOCKS_DIFFER "clocks_differ" { name: String, gap_ms: u64 } => say(
         format!("The clocks of master {name} and the leader are {} apart.", span(gap_ms)),
-        "Run an NTP client on all masters.",
+        "Run an NTP client on all masters, as with `sudo timedatectl set-ntp true`.",
     ).about(name);
     LeaderUnreachable LEADER_UNREACHABLE "leader_unreachable" { name: String, callers: String } => say(
         format!("The leader {name} cannot be reached by: {callers}."),
-        "Check the firewall, the network and its MTU. Another master relays their calls meanwhile.",
+        "Check the firewall, the network, and its MTU with `ip link`. Another master relays their calls meanwhile.",
     ).about(name);
     FollowerUnreachable FOLLOWER_UNREACHABLE "follower_unreachable" { address: String, callers: String } => say(
         format!("The master at {address} cannot be reached by: {callers}."),
-        "Check the firewall, the MTU and that master's `advertise`.",
+        "Check the firewall, the MTU with `ip link`, and that master's `advertise`.",
     ).about(address);
     LinkSilent LINK_SILENT "link_silent" { from: String, to: String, address: String } => say(
         format!("Master {from} cannot reach master {to} at {address}, although {to} runs."),
-        format!("Check the firewalls of both, and the network between {from} and {to}."),
+        format!("Check the firewalls of both, as with `sudo nft list ruleset`, and the network between {from} and {to}."),
     ).about(format!("{from} {to}"));
     LinkDropsLarge LINK_DROPS_LARGE "link_drops_large" { from: String, to: String } => say(
         format!("Large packets from {from} to {to} are lost, while small ones arrive."),
-        format!("Check the MTU of {from}, of {to}, and of the switches and tunnels between them."),
+        format!("Check the MTU of {from}, of {to}, and of the switches and tunnels between them; `ip link` shows a machine's."),
     ).about(format!("{from} {to}"));
     MasterKept MASTER_KEPT "master_kept" { name: String } => say(
         format!("Only master {name} votes since `dfs master keep`."),
-        "Start the other masters, or add new ones with `sudo dfs invite master`.",
+        format!("Start the other masters with {}, or add new ones with `sudo dfs invite master`.", advice::start("master")),
     );
     MasterCloned MASTER_CLONED "master_cloned" { name: String, address: String } => say(
         format!("A clone of master {name} runs at {address}, and is refused."),
-        "Switch the clone off. If it replaces a lost original, reboot it.",
+        "Switch the clone off, or run `sudo systemctl disable --now dfs-master` on it. If it replaces a lost original, reboot it.",
     ).about(address);
     LogsLost LOGS_LOST "logs_lost" { newest: String } => say(
         "Too few masters still have their logs: one or more were emptied or put back to an earlier state.",
-        format!("Start any master that is off. If none is, run on {newest}: sudo dfs master keep"),
+        format!("Start any master that is off with {}. If none is, run on {newest}: sudo dfs master keep", advice::start("master")),
     ).failure();
     RolledBack ROLLED_BACK "rolled_back" { behind: Option<String>, holder: String, newer: Option<String>, newest: String } => say(
         match behind {
@@ -192,31 +202,31 @@ problems! {
         },
         match newer {
             Some(machine) => format!("To keep those changes, and lose the ones since the rollback, run on {machine}: sudo dfs master keep"),
-            None => format!("Start the masters that are off. Only if none has those changes, give them up on {newest}: sudo dfs master keep"),
+            None => format!("Start the masters that are off with {}. Only if none has those changes, give them up on {newest}: sudo dfs master keep", advice::start("master")),
         },
     ).failure();
 
     ReadOnly READ_ONLY "read_only" { is_group: bool } => match is_group {
         true => say(
             "Too few masters have disk space: the file system is read-only.",
-            "Make space on the full masters, or delete files.",
+            "Make space on the full masters, or delete files; `df -h` there shows their disks.",
         ),
         false => say(
             "The disk of the master is full: the file system is read-only.",
-            "Delete files, or make space on the disk with the master's data.",
+            "Delete files, or make space on the disk with the master's data; `df -h` there shows it.",
         ),
     }.failure();
     ReserveUsed RESERVE_USED "reserve_used" {} => say(
         "The reserve on the master's disk has been used.",
-        "Make space on the disk with the master's data.",
+        "Make space on the disk with the master's data; `df -h` there shows it.",
     );
     CheckpointFailed CHECKPOINT_FAILED "checkpoint_failed" { why: String } => say(
         format!("The master could not write its tables: {why}."),
-        "Check the disk with the master's data; nothing is lost yet.",
+        "Check the disk with the master's data, with `df -h` and `sudo dmesg` there; nothing is lost yet.",
     );
     SnapshotsPaused SNAPSHOTS_PAUSED "snapshots_paused" {} => say(
         "A master's disk is nearly full: no snapshots are taken, so new changes cannot be undone.",
-        "Make space on that disk, or remove files and have the snapshots forget them.",
+        "Make space on that disk; `df -h` there shows it. Or remove files, and pass their paths to `sudo dfs forget`.",
     );
     SnapshotHoldsSpace SNAPSHOT_HOLDS_SPACE "snapshot_holds_space" { name: String, bytes: u64 } => say(
         format!("Space is short, and the snapshot {name} holds {} that never give way.", show_bytes(bytes)),
@@ -225,7 +235,8 @@ problems! {
     MasterUnconfirmed MASTER_UNCONFIRMED "master_unconfirmed" { lost: Option<MinionId> } => say(
         "No minion of another machine has reached this master: changes wait.",
         format!(
-            "If another master has replaced this one, stop this one. Otherwise start such a minion{}.",
+            "If another master has replaced this one, stop this one. Otherwise start such a minion with {}{}.",
+            advice::start("minion"),
             lost.map(|minion| format!(", or remove each lost one, as with `sudo dfs minion remove {minion}`")).unwrap_or_default(),
         ),
     ).failure();
@@ -234,12 +245,16 @@ problems! {
             "{number} of the minions that should keep a copy of the master's log {} none.",
             if number == 1 { "has" } else { "have" },
         ),
-        "Check the minions' logs and the free space on their disks.",
+        format!("On the minions, check the free space with `df -h`, and see {}.", advice::log("minion")),
     );
     StandbyNewer STANDBY_NEWER "standby_newer" { minion: MinionId } => say(
         format!("The standby copy of minion {minion} has changes that this master lacks."),
-        "To discard that copy, stop the minion, remove keepsake/ from its data, and start it. To return to it \
-         and lose all later changes, recover the master from that minion alone, with --discard-newer.",
+        format!(
+            "To discard that copy, stop the minion with `sudo systemctl stop dfs-minion` (or `dfs down`), remove keepsake/ \
+             from its data, and start it with {}. To return to it and lose all later changes, run \
+             `dfs-master recover` from that minion alone, with --discard-newer.",
+            advice::start("minion"),
+        ),
     ).about(minion);
     BackupLate BACKUP_LATE "backup_late" { age_ms: u64 } => say(
         format!("The last scheduled backup is {} old.", span(age_ms)),
@@ -262,38 +277,38 @@ problems! {
     );
     NotificationFailed NOTIFICATION_FAILED "notification_failed" { host: String, why: String } => say(
         format!("The program of `on-alarm` fails on {host}: {why}."),
-        "See that master's log, and repair the program. It runs again every 30 s.",
+        format!("See {} there, and repair the program. It runs again every 30 s.", advice::log("master")),
     );
 
     TooFewMinions TOO_FEW_MINIONS "too_few_minions" { alive: usize, all: usize, least: usize } => match all {
-        0 => say("There are no minions: no bytes can be stored.", "Start dfs-minion on at least one machine."),
-        _ => say(format!("{alive} of {all} minions are alive, {least} are needed to write."), "Start the missing minions."),
+        0 => say("There are no minions: no bytes can be stored.", format!("Start dfs-minion on at least one machine with {}.", advice::start("minion"))),
+        _ => say(format!("{alive} of {all} minions are alive, {least} are needed to write."), format!("Start the missing minions with {}.", advice::start("minion"))),
     }.failure();
     PolicyUnmet POLICY_UNMET "policy_unmet" { directories: usize } => say(
         format!("{directories} directories have a policy that demands more copies at once than there are minions: writes below them wait."),
-        "`dfs policy list` says which. Start the missing minions, or set a lower --copies-min.",
+        format!("`dfs policy list` says which. Start the missing minions with {}, or set a lower --copies-min.", advice::start("minion")),
     ).failure();
     MinionSilent MINION_SILENT "minion_silent" { minion: MinionId, host: String } => say(
         format!("Minion {minion} on {host} has been silent for some seconds."),
-        "Check that it is running and reachable.",
+        format!("Check that it is running and reachable. If it has stopped, run {} on {host}.", advice::start("minion")),
     ).about(minion);
     MinionDead MINION_DEAD "minion_dead" { minion: MinionId, host: String, is_machine_down: bool } => say(
         format!("Minion {minion} on {host} is dead."),
         match is_machine_down {
-            true => format!("Start it again. If its machine is lost, run `sudo dfs machine retire {}` on a master's machine.", shell_word(&host)),
-            false => format!("Start it again. If it is lost, run `sudo dfs minion remove {minion}` on a master's machine."),
+            true => format!("Start it on {host} with {}. If its machine is lost, run `sudo dfs machine retire {}` on a master's machine.", advice::start("minion"), shell_word(&host)),
+            false => format!("Start it on {host} with {}. If it is lost, run `sudo dfs minion remove {minion}` on a master's machine.", advice::start("minion")),
         },
     ).about(minion);
     MinionUnreachable MINION_UNREACHABLE "minion_unreachable" { minion: MinionId, host: String, from: String, why: String, is_local: bool } => say(
         format!("Minion {minion} on {host} is unreachable from {from}: {why}."),
         match is_local {
-            true => "Start the minion; `dfs up` does that for a cluster of its own.",
-            false => "Check that the minion runs, its `listen` and `advertise`, and the firewall.",
+            true => "Start the minion with `sudo systemctl start dfs-minion`; `dfs up` does that for a cluster of its own.",
+            false => "Check with `sudo ss -ltnp` there that the minion listens. Then check its `listen` and `advertise`, and the firewall.",
         },
     ).about(minion);
     ScrubLate SCRUB_LATE "scrub_late" { minion: MinionId, host: String, days: u64 } => say(
         format!("Minion {minion} on {host} is {days} d behind with scrubbing: bit rot may go unnoticed."),
-        "It catches up by itself; if it does not, raise its --background-rate.",
+        format!("It catches up by itself; if it does not, raise its `background-rate`, and restart it with {}.", advice::restart("minion")),
     ).about(minion);
     DiskFailed DISK_FAILED "disk_failed" { minion: MinionId, host: String, path: String, why: String, is_last: bool } => say(
         format!("Disk {path} of minion {minion} on {host} is out of service: {why}."),
@@ -305,11 +320,11 @@ problems! {
     ).about(format!("{minion}:{path}"));
     DiskFull DISK_FULL "disk_full" { minion: MinionId, host: String, path: String } => say(
         format!("Disk {path} of minion {minion} on {host} is full."),
-        "Delete files, or add disks or minions.",
+        format!("Delete files, or add disks or minions: pass a new disk to `sudo dfs disk add`, or run {INVITE}."),
     ).about(format!("{minion}:{path}"));
     DiskHangs DISK_HANGS "disk_hangs" { minion: MinionId, host: String, paths: String, waited_ms: u64 } => say(
         format!("Disk {paths} of minion {minion} on {host} has not finished a write for {}.", span(waited_ms)),
-        "Check that disk, and whether a backup has frozen its file system.",
+        "Check that disk with `sudo dmesg` there, and whether a backup has frozen its file system.",
     ).about(minion);
     DrainWaits DRAIN_WAITS "drain_waits" { subject: String, drained: String, why: String, cure: String, undo: String } => say(
         format!("The drain of {drained} waits: {why}."),
@@ -318,19 +333,19 @@ problems! {
 
     ReplicasDamaged REPLICAS_DAMAGED "replicas_damaged" { number: u64 } => say(
         format!("Reads avoid {}.", count(number, "damaged replica")),
-        "Check the disks of the minions that reported them.",
+        format!("Check the disks of the minions that reported them: see `sudo dmesg` and {} there.", advice::log("minion")),
     );
     StripeDiffers STRIPE_DIFFERS "stripe_differs" { encoder: MinionId, verifier: MinionId } => say(
         format!("A stripe that minion {encoder} has encoded differs from the data of minion {verifier}, and was discarded."),
-        "No data has changed. Test the memory of both machines; the alarm ends after a day without another case.",
+        "No data has changed. Test the memory of both machines, as with `sudo memtester 1G 1`; the alarm ends after a day without another case.",
     ).about(encoder);
     StripesCramped STRIPES_CRAMPED "stripes_cramped" { number: u64 } => say(
         format!("The disks are too full to restore the parity of {} without the missing minion.", count(number, "cold block")),
-        "Start that minion, add another one, or delete files.",
+        format!("Start that minion with {}, add another one, or delete files.", advice::start("minion")),
     );
     BlocksUnreadable BLOCKS_UNREADABLE "blocks_unreadable" { number: u64 } => say(
         format!("No live minion has a copy of {}.", count(number, "block")),
-        "Start the minions that have them, or return their disks. If those are lost, remove the files that `sudo dfs check --quick` lists.",
+        format!("Start the minions that have them with {}, or return their disks. If those are lost, remove the files that `sudo dfs check --quick` lists.", advice::start("minion")),
     ).failure();
     PastUnreadable PAST_UNREADABLE "past_unreadable" { number: u64, path: Option<Vec<u8>>, master: String } => say(
         format!("No live minion has a copy of {} with old contents: an undo of those would fail.", count(number, "block")),
@@ -340,26 +355,26 @@ problems! {
                 shell_word(master),
                 shell_word(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&path)),
             ),
-            None => "They expire with their snapshots.".to_owned(),
+            None => "No action is needed. They expire with their snapshots.".to_owned(),
         },
     ).private();
     BlocksUnsealed BLOCKS_UNSEALED "blocks_unsealed" { number: u64 } => say(
         format!("{} without a writer cannot be sealed until the minions respond.", count(number, "block")),
-        "Start the missing minions.",
+        format!("Start the missing minions with {}.", advice::start("minion")),
     );
     BlocksSpared BLOCKS_SPARED "blocks_spared" { number: u64 } => say(
         format!("The minions spare {} of blocks that are unknown since the recovery.", count(number, "replica")),
-        "They may hold the last writes before it, and are dropped after `spare-unknown-for`.",
+        "No action is needed. They may hold the last writes before it, and are dropped after `spare-unknown-for`.",
     );
     FewCopies FEW_COPIES "few_copies" { possible: u32, wanted: u32, minions: usize, draining: Option<MinionId> } => match possible {
         1 => say(
             "New blocks get a single copy: a failed disk loses them.",
-            "Add minions, or ask for more copies with --copies.",
+            format!("Add minions with {INVITE}, or ask for more copies with --copies."),
         ),
         _ => say(format!("New blocks get {possible} copies instead of {wanted}."), match (draining, minions) {
             (Some(minion), _) => format!("Add minions, or end a drain with `sudo dfs minion undrain {minion}`."),
             (None, 2) => "Add a third machine: run `sudo dfs invite all`, and paste that line there.".to_owned(),
-            (None, _) => "Add machines with `sudo dfs invite`.".to_owned(),
+            (None, _) => format!("Add minions with {INVITE}."),
         }),
     };
 
@@ -370,11 +385,11 @@ problems! {
     ChangesSaved CHANGES_SAVED "changes_saved" { file: String, paths: Result<String, String> } => match paths {
         Ok(paths) => say(
             format!("Saved changes of {paths} have not reached the cluster."),
-            format!("Mount the cluster on this machine as before; that mount's log names any obstacle. Removing {file} discards them."),
+            format!("Mount the cluster on this machine as before, with `dfs mount` or `dfs up`; that mount's log names any obstacle. Removing {file} discards them."),
         ),
         Err(why) => say(
             format!("The saved changes in {file} cannot be read: {why}."),
-            "Mount with the release that saved them, or remove that file.",
+            "Run `dfs mount` of the release that saved them, or remove that file.",
         ),
     }.about(file);
     MountMissing MOUNT_MISSING "mount_missing" { host: String, point: String, absent: Option<Starter> } => match absent {
@@ -397,7 +412,7 @@ problems! {
     ).about_mount(&host, &point);
     MountUnsent MOUNT_UNSENT "mount_unsent" { host: String, point: String } => say(
         format!("The mount {point} on {host} holds changes that it cannot send."),
-        "Keep that machine running. Its mount's log names the obstacle, such as a lack of space or a broken link.",
+        "Keep that machine running, and see `sudo dfs mounts` there. Its mount's log names the obstacle, such as a lack of space or a broken link.",
     ).about_mount(&host, &point);
     MountOutdated MOUNT_OUTDATED "mount_outdated" { host: String, point: String, build: String } => say(
         format!("The mount {point} on {host} runs another build than the leader: {build}."),
@@ -408,6 +423,62 @@ problems! {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A value for a field of a problem.
+    pub(super) trait Example {
+        fn example(variant: u8) -> Self;
+    }
+
+    macro_rules! examples {
+        ($($type:ty = $value:expr;)+) => {
+            $(impl Example for $type {
+                fn example(variant: u8) -> Self {
+                    let value: fn(u8) -> Self = $value;
+                    value(variant)
+                }
+            })+
+        };
+    }
+
+    examples! {
+        bool = |variant| variant % 2 == 1;
+        u32 = u32::from;
+        u64 = u64::from;
+        usize = usize::from;
+        String = |_| "x".to_owned();
+        Vec<u8> = |_| b"x".to_vec();
+        MinionId = |_| MinionId(1);
+        Starter = |variant| if variant < 2 { Starter::Unit } else { Starter::Fstab };
+        Result<String, String> = |variant| Option::example(variant).ok_or_else(String::new);
+    }
+
+    impl<T: Example> Example for Option<T> {
+        fn example(variant: u8) -> Self {
+            bool::example(variant).then(|| T::example(variant))
+        }
+    }
+
+    /// Whether a remedy names a command, or says that the reader needs none.
+    fn is_actionable(remedy: &str) -> bool {
+        const PROGRAMS: [&str; 5] = ["sudo", "dfs", "df", "ip", "journalctl"];
+        let mut quoted = remedy.split('`').skip(1).step_by(2);
+        quoted.any(|words| {
+            words
+                .split_once(' ')
+                .is_some_and(|(first, _)| PROGRAMS.contains(&first))
+        }) || remedy.contains(": sudo dfs ")
+            || remedy.starts_with("No action is needed")
+    }
+
+    #[test]
+    fn every_remedy_names_a_command() {
+        assert!(!is_actionable("Start it again, and check `listen`."));
+        for alarm in (0..4).flat_map(Problem::examples).map(Problem::alarm) {
+            for remedy in [&alarm.remedy, alarm.public_remedy()] {
+                assert!(is_actionable(remedy), "{remedy}");
+            }
+        }
+    }
 
     #[test]
     fn the_manual_lists_every_kind() {

@@ -103,7 +103,12 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
     let alarm = format!(" on {ESCAPED} is dead.");
     let weakened = page_with(
         &cluster,
-        &["<h1>weakened: ", &alarm, "Start it again", "2 copies left"],
+        &[
+            "<h1>weakened: ",
+            &alarm,
+            "<code>sudo systemctl start dfs-minion</code> (or repeat <code>dfs up</code>)",
+            "2 copies left",
+        ],
     );
     has_the_verdict_of_dfs_status(&cluster);
     let first_row = weakened[weakened.find("id=\"minions\"").unwrap()..]

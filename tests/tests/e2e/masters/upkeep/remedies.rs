@@ -5,7 +5,8 @@ use super::{
     HEALTHY, READ, WRITE, obey, printed, source, until_ended,
 };
 use dfs_host::report::kind;
-use dfs_tests::cluster::Machines;
+use dfs_tests::{cluster::Machines, process::binary, shell};
+use std::collections::BTreeSet;
 
 #[test]
 fn each_alarm_with_a_command_has_a_test() {
@@ -32,8 +33,36 @@ fn each_alarm_with_a_command_has_a_test() {
     assert!(kinds.len() > 20, "{kinds:?}");
     // These two have no status with a leader; `keep_as_printed` runs their command.
     kinds.retain(|name| !["LOGS_LOST", "ROLLED_BACK"].contains(name));
+    // These name a `dfs` command as one of several ways. Other tests run it, and the next one parses it.
+    let shared = [
+        "VOTERS_SHARE_HOST",
+        "SNAPSHOTS_PAUSED",
+        "STANDBY_NEWER",
+        "DISK_FULL",
+        "CHANGES_SAVED",
+    ];
+    kinds.retain(|name| !shared.contains(name));
     kinds.retain(|name| !tests.contains(&format!("kind::{name}")));
     assert_eq!(kinds, Vec::<&str>::new());
+}
+
+#[test]
+fn each_dfs_command_of_a_remedy_exists_with_its_options() {
+    let files = [
+        "dfs-host/src/report/problem.rs",
+        "dfs-host/src/report/advice.rs",
+        "dfs-master/src/page/verdict.rs",
+    ];
+    let text = String::from_iter(files.map(source));
+    let quoted = text.split('`').skip(1).step_by(2);
+    let commands = quoted.filter_map(|one| one.trim_start_matches("sudo ").strip_prefix("dfs "));
+    let commands = BTreeSet::from_iter(commands.filter(|one| !one.starts_with('{')));
+    assert!(commands.len() > 20, "{commands:?}");
+    for command in commands {
+        // A placeholder such as {minion} passes as a name.
+        let (dfs, words) = (binary("dfs"), command.trim_end_matches(" -- {}"));
+        shell::ok(&format!("'{}' {words} --help", dfs.display()));
+    }
 }
 
 mod waiting_as_root {
