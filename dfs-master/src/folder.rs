@@ -23,6 +23,10 @@ const DISCARDED_NEW: &str = "discarded.new";
 const REMOVED: &str = "removed";
 /// This file records a `dfs master keep` whose group has not formed again.
 pub const KEPT: &str = "kept";
+/// This file has the page's samples of the used space.
+pub const USED_SPACE: &str = "used-space";
+/// The temporary name of [`USED_SPACE`].
+pub const USED_SPACE_NEW: &str = "used-space.new";
 /// This folder has the stores that the master gave up for those of its group.
 const FORMER: &str = "former";
 /// The format version of log and tables together, of a master that was always alone.
@@ -34,12 +38,14 @@ const PINS_FORMAT: u32 = 3;
 /// The member id of a file system's first master.
 pub const FOUNDER: u32 = 1;
 /// Files that an uninitialised folder may contain.
-const OTHERS: [&str; 6] = [
+const OTHERS: [&str; 8] = [
     Remembered::FILE,
     "lock",
     "address",
     "http",
     "socket",
+    USED_SPACE,
+    USED_SPACE_NEW,
     MARKER_NEW,
 ];
 
@@ -249,7 +255,7 @@ pub fn save_group(disk: &dyn Disk, group: &Remembered) -> io::Result<()> {
 }
 
 /// The entries of a member's folder. The marker comes last, as it must in a removal.
-pub const MEMBER_ENTRIES: [&str; 9] = [
+pub const MEMBER_ENTRIES: [&str; 11] = [
     KEPT,
     "log",
     "tables",
@@ -257,6 +263,8 @@ pub const MEMBER_ENTRIES: [&str; 9] = [
     "image.new",
     Remembered::FILE,
     DISCARDED,
+    USED_SPACE,
+    USED_SPACE_NEW,
     REMOVED,
     MARKER,
 ];

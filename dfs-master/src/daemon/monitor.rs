@@ -66,7 +66,12 @@ impl Http {
         }
         if let Some(endpoint) = self.endpoint {
             let page = Page::default();
-            endpoint.serve(Arc::new(Monitor { services, page })).await;
+            let monitor = Arc::new(Monitor { services, page });
+            let Monitor { services, page } = &*monitor;
+            tokio::select! {
+                _ = endpoint.serve(monitor.clone()) => {}
+                () = page.sample(&services.member, || services.leader()) => {}
+            }
         }
     }
 

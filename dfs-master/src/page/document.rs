@@ -7,13 +7,15 @@ use super::{
     history::history,
     masters::masters,
     parts::{bar, section},
+    quotas::quotas,
     replication::replication,
     tables::{minions, mounts},
+    used_space::{Sample, UsedSpace},
     verdict::{alarms, banner, next_step},
 };
 use crate::{leader::Leader, members::Member};
 use dfs_host::{
-    report::{Health, cold_line, count, health, moment, span, thousands},
+    report::{Health, advice, cold_line, count, health, moment, span, thousands},
     settings::show_bytes,
 };
 use dfs_proto::{
@@ -25,10 +27,16 @@ use dfs_proto::{
 use maud::{DOCTYPE, Markup, html};
 
 /// The page of a cluster. Only the leader's has the sections on present work.
-pub(super) fn document(condition: &Condition, member: &Member, leader: Option<&Leader>) -> Markup {
+pub(super) fn document(
+    condition: &Condition,
+    member: &Member,
+    leader: Option<&Leader>,
+    used_space: &UsedSpace,
+) -> Markup {
     let (Condition { status, fleet, .. }, group) = (condition, member.status());
     let (health, sentence) = health(status, fleet);
     let held = leader.map(|leader| leader.snapshots.held().unwrap_or(0));
+    let now = member.host.clock.wall();
     let of_leader = |title, content: &dyn Fn(&Leader) -> Markup| {
         let elsewhere = || {
             html! {
@@ -41,7 +49,7 @@ pub(super) fn document(condition: &Condition, member: &Member, leader: Option<&L
         section(title, leader.map_or_else(elsewhere, content))
     };
     let content = html! {
-        (banner(health, &sentence, next_step(status, fleet)))
+        (banner(health, &sentence, &next_step(status, fleet)))
         (figures(status, held))
         (alarms(status))
         (machines::notes(fleet))
@@ -52,6 +60,8 @@ pub(super) fn document(condition: &Condition, member: &Member, leader: Option<&L
             (section("Cold", html! { p.card.note { (super::parts::with_commands(&cold_line(cold, status))) } }))
         }
         (of_leader("Activity", &|leader| history(&leader.activity.history(leader.now()))))
+        (section("Space", used_space.section(Sample::of(status, now), now)))
+        (section("Quotas", quotas(|after, limit| member.host.group.reader().quotas(after, limit))))
         (of_leader("Minions", &|leader| minions(status, &leader.activity, leader.now())))
         (of_leader("Mounts", &|leader| mounts(status, &leader.activity, leader.now())))
         (section("Events", machines::events(member)))
@@ -61,7 +71,7 @@ pub(super) fn document(condition: &Condition, member: &Member, leader: Option<&L
             @if let Some(at) = fleet.backed_up { " · last backup " (moment(at)) " UTC" }
         }
     };
-    frame(health, member.host.clock.wall(), content)
+    frame(health, now, content)
 }
 
 /// The page of a master that gets no verdict from a leader.
@@ -79,12 +89,10 @@ pub(super) fn without_leader(member: &Member) -> Markup {
         None => (
             Health::Failing,
             format!("failing: no master leads; {}.", status.margin()),
-            member
-                .findings()
-                .first()
-                .map_or("Start the silent masters.".to_owned(), |one| {
-                    format!("{} {}", one.what, one.remedy)
-                }),
+            member.findings().first().map_or(
+                format!("Start the silent masters with {}.", advice::start("master")),
+                |one| format!("{} {}", one.what, one.remedy),
+            ),
         ),
     };
     let content = html! { (banner(health, &sentence, &next_step)) (masters(&status)) };
@@ -97,7 +105,10 @@ pub(super) fn unavailable(error: &FsError, taken: Timestamp) -> Markup {
     let content = banner(
         Health::Failing,
         &sentence,
-        "Check the master's log and disk.",
+        &format!(
+            "Check the master's disk, and see {}.",
+            advice::log("master")
+        ),
     );
     frame(Health::Failing, taken, content)
 }
@@ -118,7 +129,7 @@ fn frame(health: Health, taken: Timestamp, content: Markup) -> Markup {
                 header {
                     p.brand { img src="icon.svg" alt="" width="22" height="22"; "dfs" }
                     nav aria-label="Sections" {
-                        @for title in ["Replication", "Activity", "Minions", "Mounts", "Events"] {
+                        @for title in ["Replication", "Activity", "Space", "Quotas", "Minions", "Mounts", "Events"] {
                             a href={ "#" (title.to_lowercase()) } { (title) }
                         }
                     }

@@ -1,6 +1,6 @@
 //! The plots of the last hour: throughput, operations and latency, as the mounts measure them.
 
-use super::plot::{LATENCY, OPERATIONS, Series, THROUGHPUT, plot};
+use super::plot::{LATENCY, MINUTES, OPERATIONS, Series, THROUGHPUT, plot};
 use crate::activity::Sample;
 use dfs_proto::activity::Rates;
 use maud::{Markup, html};
@@ -23,9 +23,9 @@ pub(super) fn history(samples: &[Sample]) -> Markup {
     let latency = series("mean", |rates| Some(rates.latency?.as_secs_f64()));
     html! {
         div.thirds {
-            (plot("Throughput", &THROUGHPUT, &[read, write]))
-            (plot("Operations", &OPERATIONS, &[operations]))
-            (plot("Latency", &LATENCY, &[latency]))
+            (plot("Throughput", (&THROUGHPUT, &MINUTES), &[read, write]))
+            (plot("Operations", (&OPERATIONS, &MINUTES), &[operations]))
+            (plot("Latency", (&LATENCY, &MINUTES), &[latency]))
         }
     }
 }

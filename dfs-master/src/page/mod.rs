@@ -10,9 +10,11 @@ mod machines;
 mod masters;
 mod parts;
 mod plot;
+mod quotas;
 mod replication;
 mod routes;
 mod tables;
+mod used_space;
 mod verdict;
 
 pub use routes::Page;

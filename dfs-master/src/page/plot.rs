@@ -21,6 +21,53 @@ pub(super) const OPERATIONS: Units = Units(&[(1.0, "per second"), (1e3, "thousan
 /// Units of seconds.
 pub(super) const LATENCY: Units = Units(&[(1e-6, "µs"), (1e-3, "ms"), (1.0, "s")]);
 
+/// Units of bytes.
+pub(super) const BYTES: Units = Units(&[
+    (1.0, "B"),
+    (1024.0, "KiB"),
+    (1_048_576.0, "MiB"),
+    (1_073_741_824.0, "GiB"),
+    (1_099_511_627_776.0, "TiB"),
+]);
+
+/// A time axis, whose span grows with the recorded history.
+pub(super) struct TimeAxis {
+    unit: Duration,
+    symbol: &'static str,
+    plural: &'static str,
+    /// Multiples of [`INTERVALS`] units, shortest first.
+    spans: &'static [u32],
+}
+
+/// An axis of up to an hour.
+pub(super) const MINUTES: TimeAxis = TimeAxis {
+    unit: Duration::from_mins(1),
+    symbol: "min",
+    plural: "minutes",
+    spans: &[4, 8, 12, 20, 40, 60],
+};
+/// An axis of up to a month.
+pub(super) const DAYS: TimeAxis = TimeAxis {
+    unit: Duration::from_hours(24),
+    symbol: "d",
+    plural: "days",
+    spans: &[4, 8, 16, 32],
+};
+
+impl TimeAxis {
+    /// The longest span, in units.
+    pub(super) const fn span_max(&self) -> u32 {
+        self.spans[self.spans.len() - 1]
+    }
+
+    fn span(&self, oldest: Duration) -> u32 {
+        let mut spans = self.spans.iter().copied();
+        spans
+            .find(|span| oldest < self.unit * *span)
+            .unwrap_or(self.span_max())
+    }
+}
+
 /// The number of intervals on each axis.
 const INTERVALS: u32 = 4;
 
@@ -45,12 +92,12 @@ pub(super) struct Series {
 }
 
 impl Series {
-    /// Returns the SVG path for a plot that spans `minutes` and reaches up to `top`.
-    fn path(&self, minutes: u32, top: f64) -> String {
+    /// Returns the SVG path for a plot that covers `span` and reaches up to `top`.
+    fn path(&self, span: Duration, top: f64) -> String {
         let (mut path, mut drawing) = (String::new(), false);
         for (age, value) in &self.points {
             if let Some(value) = value {
-                let x = (100.0 - 100.0 * age.as_secs_f64() / f64::from(minutes * 60)).max(0.0);
+                let x = (100.0 - 100.0 * age.as_secs_f64() / span.as_secs_f64()).max(0.0);
                 let y = 100.0 - 100.0 * value / top;
                 // The short stroke makes a lone point visible.
                 let (command, dot) = if drawing { ('L', "") } else { ('M', "h.3") };
@@ -73,22 +120,17 @@ fn interval(peak: f64) -> f64 {
         .unwrap_or(10.0 * power)
 }
 
-/// Returns the span of the time axis, which grows to an hour with the recorded history.
-fn minutes(oldest: Duration) -> u32 {
-    let covers = |minutes: &u32| oldest.as_secs() < u64::from(minutes * 60);
-    [4, 8, 12, 20, 40].into_iter().find(covers).unwrap_or(60)
-}
-
 /// A figure of one or two series. Its legend has their latest values.
-pub(super) fn plot(title: &str, units: &Units, series: &[Series]) -> Markup {
+pub(super) fn plot(title: &str, (units, time): (&Units, &TimeAxis), series: &[Series]) -> Markup {
     let points = || series.iter().flat_map(|one| &one.points);
     let peak = points().filter_map(|(_, value)| *value).fold(0.0, f64::max);
-    let minutes = minutes(points().map(|(age, _)| *age).max().unwrap_or_default());
+    let span = time.span(points().map(|(age, _)| *age).max().unwrap_or_default());
     let (size, unit) = units.fitting(peak);
     let interval = interval(peak / size);
     let top = interval * size * f64::from(INTERVALS);
     let description = format!(
-        "{title} of the last {minutes} minutes: at most {}",
+        "{title} of the last {span} {}: at most {}",
+        time.plural,
         units.show(peak)
     );
     html! {
@@ -101,11 +143,11 @@ pub(super) fn plot(title: &str, units: &Units, series: &[Series]) -> Markup {
                     line x2="100%" y1=(at) y2=(at) {}
                     text x="-8" y=(at) dy="4" text-anchor="end" { (value) }
                     text x=(at) y="100%" dy="20" text-anchor="middle" {
-                        @if tick == 0 { "now" } @else { "−" (minutes * tick / INTERVALS) " min" }
+                        @if tick == 0 { "now" } @else { "−" (span * tick / INTERVALS) " " (time.symbol) }
                     }
                 }
                 svg viewBox="0 0 100 100" preserveAspectRatio="none" {
-                    @for one in series { path d=(one.path(minutes, top)) {} }
+                    @for one in series { path d=(one.path(time.unit * span, top)) {} }
                 }
             }
             ul.legend {
@@ -145,7 +187,7 @@ mod tests {
                 .map(|(age, value)| (Duration::from_mins(age), value))
                 .into(),
         };
-        let figure = plot("Latency", &LATENCY, &[series]).into_string();
+        let figure = plot("Latency", (&LATENCY, &MINUTES), &[series]).into_string();
         for part in [
             "M0.0 100.0h.3L25.0 12.5M100.0 75.0h.3",
             "Latency of the last 60 minutes: at most 35 ms",

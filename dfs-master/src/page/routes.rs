@@ -1,25 +1,68 @@
-//! Maps request paths to the page and its embedded assets, and limits the time spent on rendering.
+//! Maps request paths to the page and its embedded assets, limits the time spent on rendering, and
+//! samples the used space.
 
-use super::document::{document, unavailable, without_leader};
+use super::{
+    document::{document, unavailable, without_leader},
+    used_space::{STEP, Sample, UsedSpace},
+};
 use crate::{leader::Leader, members::Member, service::verdict};
-use dfs_host::monitor::Reply;
+use dfs_host::{monitor::Reply, threads};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
+use tokio::time::sleep;
 
 /// A page is reused for this multiple of its rendering time, which grows with the open files.
 /// All viewers together then take about 5 % of one processor at most.
 const REUSE_FACTOR: u32 = 20;
 /// The longest reuse, in case the master stalled while rendering.
 const REUSE_MAX: Duration = Duration::from_secs(10);
+/// The wait for the first sample of the used space, and after a failed attempt.
+const SAMPLE_RETRY: Duration = Duration::from_secs(5);
 
 /// The page of one master.
 #[derive(Default)]
 pub struct Page {
     /// The latest document, and its expiry.
     cache: Mutex<(String, Duration)>,
+    /// Lock order: after `cache`.
+    used_space: Mutex<UsedSpace>,
 }
 
 impl Page {
+    /// Samples the used space until the future is dropped. `leader` returns this master's leadership.
+    pub async fn sample(&self, member: &Member, leader: impl Fn() -> Option<Arc<Leader>>) {
+        let disk = Arc::clone(&member.host.disk);
+        match threads::blocking(move || UsedSpace::load(&*disk))
+            .await
+            .flatten()
+        {
+            Ok(saved) => *self.used_space.lock() = saved,
+            Err(error) => tracing::warn!(
+                "the plot of the used space restarts, because its file is unreadable: {error}"
+            ),
+        }
+        let mut pause = SAMPLE_RETRY;
+        loop {
+            sleep(pause).await;
+            let status = verdict::status(member, leader()).await;
+            let now = member.host.clock.wall();
+            let Some(sample) = status.and_then(|status| Sample::of(&status, now)) else {
+                pause = SAMPLE_RETRY;
+                continue;
+            };
+            pause = STEP;
+            self.used_space.lock().add(sample);
+            let (all, disk) = (
+                self.used_space.lock().clone(),
+                Arc::clone(&member.host.disk),
+            );
+            // A full or broken disk has its own alarm, and the next save includes this sample.
+            if let Err(error) = threads::blocking(move || all.save(&*disk)).await.flatten() {
+                tracing::debug!("the samples of the used space are not saved: {error}");
+            }
+        }
+    }
+
     /// Returns the resource at `path`, if there is one. Reads the tables, so it may block.
     pub fn serve(
         &self,
@@ -30,7 +73,7 @@ impl Page {
         let (content_type, body) = match path {
             "/" => (
                 "text/html; charset=utf-8",
-                self.cached(|| member.now(), || render(member, leader)),
+                self.cached(|| member.now(), || render(member, leader, &self.used_space)),
             ),
             "/page.css" => ("text/css", include_str!("assets/page.css").to_owned()),
             "/page.js" => ("text/javascript", include_str!("assets/page.js").to_owned()),
@@ -52,9 +95,15 @@ impl Page {
     }
 }
 
-fn render(member: &Member, leader: Option<&Arc<Leader>>) -> String {
+fn render(member: &Member, leader: Option<&Arc<Leader>>, used_space: &Mutex<UsedSpace>) -> String {
+    let used_space = used_space.lock().clone();
     let page = match verdict::condition(member, leader, true) {
-        Some(Ok(condition)) => document(&condition, member, leader.map(|leader| &**leader)),
+        Some(Ok(condition)) => document(
+            &condition,
+            member,
+            leader.map(|leader| &**leader),
+            &used_space,
+        ),
         Some(Err(error)) => unavailable(&error, member.host.clock.wall()),
         None => without_leader(member),
     };

@@ -1,7 +1,11 @@
 //! The top of the page: the verdict of `dfs status`, the operator's next step, and the alarms.
 
 use super::parts::with_commands;
-use dfs_host::report::{Health, count};
+use dfs_host::report::{
+    Health,
+    advice::{self, INVITE},
+    count,
+};
 use dfs_proto::service::{Alarm, Fleet, Status};
 use maud::{Markup, html};
 
@@ -19,28 +23,34 @@ pub(super) fn banner(health: Health, sentence: &str, next_step: &str) -> Markup 
 }
 
 /// Returns the remedy for the most urgent cause.
-pub(super) fn next_step<'a>(status: &'a Status, fleet: &Fleet) -> &'a str {
+pub(super) fn next_step(status: &Status, fleet: &Fleet) -> String {
     let minions = || status.minions.iter();
     let lacking = status.under_replicated.iter().any(|blocks| *blocks > 0);
     let failure = status.alarms.iter().find(|one| one.label.is_failure);
     if let Some(alarm) = failure.or(status.alarms.first()) {
-        alarm.public_remedy()
+        alarm.public_remedy().to_owned()
     } else if fleet.machines.iter().any(|one| one.away_ms.is_some()) {
         "Finish the maintenance. `dfs machine reboot` waits until another machine can stop."
+            .to_owned()
     } else if minions().any(|one| !one.confirmed) {
-        "Check that each silent minion runs and reaches the master."
+        let start = advice::start("minion");
+        format!(
+            "Check that each silent minion reaches the master. Start a stopped one with {start}."
+        )
     } else if minions().filter(|one| !one.drains).count() < status.copies_min as usize {
-        "Add minions, or cancel a drain."
+        format!("Add minions with {INVITE}, or cancel a drain with `sudo dfs minion undrain`.")
     } else if status.space.bytes_free == 0 {
-        "Delete files, or add disks or minions."
+        format!(
+            "Delete files, pass a new disk to `sudo dfs disk add`, or add minions with {INVITE}."
+        )
     } else if lacking {
-        "Wait for the repair. If it makes no progress, run `dfs check`."
+        "Wait for the repair. If it makes no progress, run `dfs check`.".to_owned()
     } else if status.blocks > 0 && !status.surveyed {
-        "Wait until the master has counted the copies."
+        "No action is needed. The master is counting the copies.".to_owned()
     } else if status.security.notice().is_some() {
-        "Secure the cluster: see the alarm below."
+        "Secure the cluster with `sudo dfs init`: see the alarm below.".to_owned()
     } else {
-        "No action is needed."
+        "No action is needed.".to_owned()
     }
 }
 
@@ -74,6 +84,7 @@ pub(super) fn alarms(status: &Status) -> Markup {
                     }
                 }
             }
+            p.legend { span { (with_commands("In a cluster of `dfs up`, run `dfs` without `sudo`.")) } }
         }
     }
 }

@@ -4,7 +4,7 @@ use super::overview::AdminService;
 use crate::{leader::Leader, members::Member};
 use dfs_proto::{
     error::FsError,
-    service::{AdminClient, Condition},
+    service::{AdminClient, Condition, Status},
     wire::{Client, Greeting, Revised, ServiceKind, UPKEEP_REVISION, dial_as, within},
 };
 use std::{sync::Arc, time::Duration};
@@ -22,6 +22,14 @@ pub(crate) fn condition(
     match leader.cloned() {
         Some(leader) => Some(AdminService { leader }.assess(lists_sessions)),
         None => Handle::current().block_on(fetch(member)).map(Ok),
+    }
+}
+
+/// The status without the sessions, or `None` if no leader of this revision provides it.
+pub(crate) async fn status(member: &Member, leader: Option<Arc<Leader>>) -> Option<Status> {
+    match leader {
+        Some(leader) => AdminService { leader }.overview().ok(),
+        None => Some(fetch(member).await?.status),
     }
 }
 

@@ -38,7 +38,8 @@ function reportSilence() {
   // A screen reader announces every assignment.
   stale.textContent ||=
     `The master does not answer. This page shows the state of ${taken.textContent}. ` +
-    "Check that the master runs and is reachable.";
+    "Check that the master runs and is reachable. " +
+    'Start it with "sudo systemctl start dfs-master", or repeat "dfs up --metrics".';
 }
 
 async function poll() {

@@ -1,11 +1,12 @@
 //! Tests the master's page over plain HTTP. `integrations/browser` tests it in a browser.
 
-use dfs_host::monitor::noted_url;
+use dfs_host::{monitor::noted_url, report::moment};
+use dfs_proto::time::Timestamp;
 use dfs_tests::{
     cluster::{Cluster, Machines, Shape},
     logs, shell, wait,
 };
-use std::{fs, time::Duration};
+use std::{fs, os::unix::fs::MetadataExt, time::Duration};
 
 /// A name that would leave an attribute and run a script, if it were not escaped.
 pub(crate) const HOSTILE: &str = "\"><script>alert(1)</script>&";
@@ -126,6 +127,30 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
             assert!(!page.contains(absent), "{absent} in {page}");
         }
     }
+}
+
+#[test]
+fn the_page_shows_quotas_without_paths_and_the_used_space_across_a_restart() {
+    let mut cluster = Cluster::of(shape());
+    let payroll = cluster.path().join("payroll");
+    fs::create_dir(&payroll).expect("is created");
+    shell::ok(&cluster.dfs("quota set /payroll --bytes 1MiB --inodes 2"));
+    fs::write(payroll.join("payroll"), [7; 100_000]).expect("is written");
+    let inode = format!(">inode {}<", payroll.metadata().expect("exists").ino());
+    let page = page_with(&cluster, &[&inode, ">full<", ">2 of 2<", " of 1.00 MiB<"]);
+    assert!(!page.contains("payroll"), "{page}");
+
+    let file = cluster.master_data().join("used-space");
+    wait::until(SETTLE, "the first sample", || file.exists());
+    cluster.announce(logs::MASTER_DOWN);
+    cluster.master.terminate(SETTLE);
+    let saved = fs::read_to_string(&file).expect("is read");
+    let (at, figures) = saved.split_once(' ').expect("has a sample");
+    let seconds = at.parse::<i64>().expect("is a time") - 10 * 86_400;
+    fs::write(&file, format!("{seconds} {figures}")).expect("is written");
+    cluster.start_master();
+    let since = format!("since {} UTC", moment(Timestamp { seconds, nanos: 0 }));
+    page_with(&cluster, &[&since, "Used space of the last 16 days"]);
 }
 
 #[test]

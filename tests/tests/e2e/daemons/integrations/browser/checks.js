@@ -61,7 +61,7 @@ async function looks(browser, state, verdict) {
 // The keyboard reaches every control, a refresh preserves its state, and a frozen master is reported.
 async function live(browser, masterPid, lastMinionPid) {
   const page = await open(browser);
-  for (const control of [/Replication/, /Activity/, /Minions/, /Mounts/, /Pause/, /more alarms/]) {
+  for (const control of [/Replication/, /Activity/, /Space/, /Quotas/, /Minions/, /Mounts/, /Events/, /Pause/, /more alarms/]) {
     await page.keyboard.press("Tab");
     assert.match(await page.textContent(":focus-visible"), control);
   }
