@@ -14,6 +14,7 @@ mod fstab;
 mod history;
 mod holes;
 mod hostile_peers;
+mod in_process;
 mod kernel;
 mod load;
 mod masters;

@@ -49,7 +49,7 @@ async fn old_tree(
     last.fsync().await.unwrap();
     maker.shutdown(PATIENCE).await.unwrap();
     // The master ends all leases when it seals a block whose writer is gone.
-    let admin: AdminClient = cluster.call().await;
+    let admin: AdminClient = cluster.local().await;
     eventually("the blocks are sealed", async || {
         let blocks = admin.blocks(soon(), BlockId(0), 1000).await.unwrap();
         blocks.unwrap().iter().all(|block| block.sealed.is_some())
@@ -322,7 +322,7 @@ async fn an_acquisition_whose_reply_is_lost_leaves_nothing_open() {
 async fn deferred_creates_stop_exactly_at_a_quota() {
     let cluster = Cluster::simulated().await;
     let (directory, ..) = old_tree(&cluster, 1, 1).await.remove(0);
-    let (ours, admin) = (writer(&cluster).await, cluster.call::<AdminClient>().await);
+    let (ours, admin) = (writer(&cluster).await, cluster.local::<AdminClient>().await);
     let limits = Limits {
         inodes: Some(2100),
         bytes: None,

@@ -5,6 +5,7 @@ use super::{
     write,
 };
 use dfs_client::Error;
+use dfs_host::clock::Clock;
 use dfs_proto::{
     change::{Change, Changed, Make},
     error::FsError,
@@ -209,7 +210,7 @@ async fn shutdown_fails_only_if_its_own_flush_drops_data() {
 
 #[tokio::test]
 async fn a_full_minion_causes_no_extra_blocks() {
-    super::cluster::simulate();
+    crate::in_process::simulate();
     let cluster = Tapped::around(Cluster::with_reserves([None, None, Some(1 << 60)]).await).await;
     let blocks = cluster.master.count(is_change!(Change::Allocate { .. }));
     let dfs = cluster.client().await;

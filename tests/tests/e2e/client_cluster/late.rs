@@ -545,5 +545,5 @@ fn a_late_removal_names_its_command() {
     world.run(ours.sync_names()).unwrap();
     world.there.block_on(world.cluster.stop_master());
     let expected = [("first".to_owned(), End::Removed(remover()))];
-    assert_eq!(admin::ends(&world.cluster.data("master")), expected);
+    assert_eq!(admin::ends(&world.cluster.data), expected);
 }

@@ -4,7 +4,6 @@
 
 mod acquire;
 mod behind;
-mod cluster;
 mod commands;
 mod faults;
 mod late;
@@ -17,7 +16,7 @@ mod stalls;
 mod tap;
 mod tapped;
 
-use cluster::Cluster;
+use crate::in_process::Cluster;
 use dfs_client::{Dfs, OpenFile, OpenHow, Seek};
 use dfs_proto::{
     attr::SetAttr,

@@ -151,7 +151,7 @@ async fn a_snapshot_and_a_path_fail_while_a_live_session_cannot_send_its_changes
     let is_batch = |request: &MasterRequest| matches!(request, MasterRequest::Batch { .. });
     cluster.master.on_request(move |request| !is_batch(request));
     deferred(mkdir(&dfs, top, "deferred"));
-    let admin: AdminClient = cluster.cluster.call().await;
+    let admin: AdminClient = cluster.cluster.local().await;
     let (taken, found, root) = tokio::join!(
         admin.take_snapshot(soon()),
         admin.find(soon(), "/top/deferred".into()),

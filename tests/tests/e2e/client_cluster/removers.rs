@@ -41,7 +41,7 @@ pub(super) fn remover() -> Option<Remover> {
 }
 
 pub(super) async fn snapshot(cluster: &Cluster) {
-    let admin: AdminClient = cluster.call().await;
+    let admin: AdminClient = cluster.local().await;
     admin.take_snapshot(soon()).await.unwrap().unwrap();
 }
 
@@ -112,5 +112,5 @@ async fn each_link_gets_the_command_only_if_its_master_knows_it() {
         expected.extend([(direct, end.clone()), (inner, end)]);
     }
     cluster.stop_master().await;
-    assert_eq!(admin::ends(&cluster.data("master")), expected);
+    assert_eq!(admin::ends(&cluster.data), expected);
 }

@@ -1,6 +1,6 @@
 //! A proxy in front of a real daemon. A test's rules count, edit or drop its requests and replies.
 
-use super::cluster::free_address;
+use crate::in_process::free_address;
 use dfs_proto::wire::{
     Accepted, Address, Framed, Greeting, Listener, ServiceKind, dial, serve, transport,
 };

@@ -102,7 +102,7 @@ impl Tapped {
     /// Returns the block ends of a file that no client has reported as synced.
     pub(super) async fn unsynced(&self, inode: InodeId) -> Vec<(BlockId, u32)> {
         let session = self.cluster.sessions().await[0];
-        let master: MasterClient = self.cluster.call().await;
+        let master: MasterClient = self.cluster.local().await;
         let unsynced = master.unsynced(soon(), session, inode, Vec::new()).await;
         unsynced.unwrap().unwrap().answer
     }

@@ -1,126 +1,24 @@
-//! A cluster in the test's process, on loopback TLS, with identities of any role.
+//! Secures the in-process cluster with TLS on loopback, and admits identities of any role.
 
+use crate::in_process::unique;
 use dfs_client::{Dfs, OpenHow};
-use dfs_host::{
-    clock::{Clock, SystemClock},
-    disk::RealDisk,
-};
-use dfs_master::{
-    daemon::{DaemonError, Stores},
-    leader::Leader,
-};
-use dfs_meta::apply::Storage;
+use dfs_host::clock::SystemClock;
 use dfs_proto::{
     change::Caller,
-    id::{FilesystemId, InodeId, MinionId, SessionId},
+    id::{InodeId, SessionId},
     name::Name,
     service::{Application, Invite, JoinClient, MasterClient, Rights, TrustClient},
     session::SessionHello,
-    time::Timestamp,
-    wire::{Client, DialError, Greeting, Keyring, Link, ServiceKind, dial_as, dial_to_join},
+    wire::{Client, Keyring, ServiceKind, dial_to_join},
 };
-use dfs_trust::{Credentials, IdentityId, PrivateKey, Role, Token};
+use dfs_trust::{Credentials, PrivateKey, Role, Token};
 use std::{
-    fs,
     path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU32, Ordering},
-    },
-    time::Duration,
+    sync::Arc,
 };
-use tempfile::TempDir;
-use tokio::{task::JoinHandle, time::timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub(crate) use crate::in_process::{Cluster as World, Member, RunningMinion};
 pub(crate) use dfs_tests::wait::{PATIENCE, eventually as until, soon};
-
-/// The machine's clock plus an offset.
-#[derive(Default)]
-pub(crate) struct SkippingClock(Mutex<Duration>);
-
-impl SkippingClock {
-    pub(crate) fn skip(&self, by: Duration) {
-        *self.0.lock().unwrap() += by;
-    }
-}
-
-impl Clock for SkippingClock {
-    fn monotonic(&self) -> Duration {
-        SystemClock.monotonic() + *self.0.lock().unwrap()
-    }
-
-    fn wall(&self) -> Timestamp {
-        let skipped = i128::try_from(self.0.lock().unwrap().as_nanos()).unwrap();
-        Timestamp::from_nanos(SystemClock.wall().as_nanos() + skipped)
-    }
-}
-
-/// An identity with its folder. The minions of an open world have id 0 and an empty folder.
-#[derive(Clone)]
-pub(crate) struct Member {
-    pub(crate) id: IdentityId,
-    pub(crate) folder: PathBuf,
-    pub(crate) keyring: Keyring,
-}
-
-impl Member {
-    fn load(folder: PathBuf) -> Member {
-        let credentials = Credentials::load(&folder).unwrap();
-        let keyring = credentials.map(Keyring::of).unwrap_or_default();
-        let id = keyring
-            .principal()
-            .map_or(IdentityId(0), |principal| principal.id);
-        Member {
-            id,
-            folder,
-            keyring,
-        }
-    }
-}
-
-/// A minion, which stops when it is dropped.
-pub(crate) struct RunningMinion {
-    pub(crate) id: MinionId,
-    pub(crate) member: Member,
-    pub(crate) data: PathBuf,
-    pub(crate) address: String,
-    pub(crate) socket: String,
-    pub(crate) clock: Arc<SkippingClock>,
-    life: DropGuard,
-    ended: JoinHandle<Result<(), dfs_minion::daemon::DaemonError>>,
-}
-
-impl RunningMinion {
-    /// Waits until the minion stops by itself.
-    pub(crate) async fn failure(self) -> String {
-        let ended = timeout(PATIENCE, self.ended)
-            .await
-            .expect("the minion stops");
-        ended.unwrap().unwrap_err().to_string()
-    }
-
-    pub(crate) async fn stop(self) {
-        drop(self.life);
-        self.ended.await.unwrap().unwrap();
-    }
-}
-
-type RunningMaster = (DropGuard, JoinHandle<Result<(), DaemonError>>);
-
-/// One master and its minions.
-pub(crate) struct World {
-    pub(crate) leader: Arc<Leader>,
-    pub(crate) address: String,
-    pub(crate) socket: String,
-    pub(crate) filesystem: FilesystemId,
-    pub(crate) clock: Arc<SkippingClock>,
-    pub(crate) minions: Vec<RunningMinion>,
-    /// The master's data folder; every start has a new one.
-    pub(crate) data: PathBuf,
-    master: Option<RunningMaster>,
-    folder: TempDir,
-}
 
 impl World {
     /// Starts a secured and closed cluster.
@@ -139,22 +37,7 @@ impl World {
     pub(crate) async fn open(minions: usize) -> World {
         // The harness's launcher retains all descriptors that are open at its first use.
         dfs_tests::shell::ok("true");
-        dfs_tests::process::abort_on_product_panic();
-        let (folder, clock) = (TempDir::new().unwrap(), Arc::default());
-        let data = folder.path().join(unique("master"));
-        // Outgoing links use 127.0.0.1, so none takes the port during a restart.
-        let (leader, address, master) = start_master(&data, "127.0.0.23:0", &clock).await;
-        let mut world = World {
-            filesystem: leader.host.filesystem,
-            socket: hide(&folder.path().join("socket")),
-            minions: Vec::new(),
-            master: Some(master),
-            leader,
-            address,
-            clock,
-            data,
-            folder,
-        };
+        let mut world = World::without_minions(true).await;
         for _ in 0..minions {
             world.add_minion().await;
         }
@@ -168,38 +51,6 @@ impl World {
         secured.await.unwrap().unwrap();
     }
 
-    pub(crate) fn folder(&self) -> &Path {
-        self.folder.path()
-    }
-
-    pub(crate) async fn stop_master(&mut self) {
-        let (life, ended) = self.master.take().unwrap();
-        drop(life);
-        ended.await.unwrap().unwrap();
-    }
-
-    /// Waits until the master stops by itself.
-    pub(crate) async fn master_failure(&mut self) -> DaemonError {
-        let (_life, ended) = self.master.take().unwrap();
-        let ended = timeout(PATIENCE, ended).await.expect("the master stops");
-        ended.unwrap().unwrap_err()
-    }
-
-    /// Starts the master on a copy of `self.data`, because the last leader still has its tables open.
-    pub(crate) async fn start_master(&mut self) {
-        self.data = self.copy(&self.data);
-        let is_closed = async || tokio::net::TcpStream::connect(&self.address).await.is_err();
-        until("the last master's port closes", is_closed).await;
-        let (leader, _, master) = start_master(&self.data, &self.address, &self.clock).await;
-        (self.leader, self.master) = (leader, Some(master));
-        self.socket = hide(&self.folder().join("socket"));
-    }
-
-    pub(crate) async fn restart_master(&mut self) {
-        self.stop_master().await;
-        self.start_master().await;
-    }
-
     /// Copies a folder that is at rest.
     pub(crate) fn copy(&self, from: &Path) -> PathBuf {
         let to = self.folder().join(unique("copy"));
@@ -207,45 +58,13 @@ impl World {
         to
     }
 
-    /// Starts a new minion, and waits for its report.
+    /// Starts a new minion, with an identity if the cluster is secured.
     pub(crate) async fn add_minion(&mut self) {
-        let member = match self.leader.trust.is_secured() {
-            true => self.member(Role::Minion).await,
-            false => Member::load(self.folder().join(unique("identity"))),
+        let member = match self.leader().trust.is_secured() {
+            true => Some(self.member(Role::Minion).await),
+            false => None,
         };
-        let data = self.folder().join(unique("minion"));
-        fs::create_dir(&data).unwrap();
-        fs::create_dir_all(&member.folder).unwrap();
-        let mut minion = self.start_minion(member, data).await;
-        until("the minion has reported", async || {
-            let roster = self.leader.minions.roster.lock();
-            let found = roster.iter().find(|(_, one)| {
-                one.registration.addresses.contains(&minion.address) && !one.report_wanted
-            });
-            found.map(|(id, _)| minion.id = id).is_some()
-        })
-        .await;
-        self.minions.push(minion);
-    }
-
-    /// Starts a minion without waiting for its number.
-    pub(crate) async fn start_minion(&self, member: Member, data: PathBuf) -> RunningMinion {
-        let master = vec![self.address.clone()];
-        let mut settings = dfs_minion::settings::Settings::local(vec![data.clone()], master);
-        settings.identity = Some(member.folder.clone());
-        let (clock, life) = (Arc::<SkippingClock>::default(), CancellationToken::new());
-        let running = dfs_minion::daemon::start(settings, clock.clone(), life.clone());
-        let running = running.await.unwrap();
-        RunningMinion {
-            id: MinionId(0),
-            address: running.addresses[0].clone(),
-            socket: hide(&data.join("socket")),
-            life: life.drop_guard(),
-            ended: running.ended,
-            member,
-            data,
-            clock,
-        }
+        self.add_minion_as(member, None).await;
     }
 
     /// Admits a new identity; for `Role::Master`, returns the master's own.
@@ -292,37 +111,9 @@ impl World {
         Member::load(folder)
     }
 
-    /// Opens a link to any daemon.
-    pub(crate) async fn link(
-        &self,
-        address: &str,
-        keyring: &Keyring,
-        service: ServiceKind,
-    ) -> Result<Link, DialError> {
-        let greeting = Greeting {
-            service,
-            filesystem: Some(self.filesystem),
-        };
-        let dialed = dial_as(keyring, &address.parse().unwrap(), &greeting, PATIENCE).await;
-        dialed.map(|dialed| dialed.link)
-    }
-
-    pub(crate) async fn dial<C: Client>(
-        &self,
-        address: &str,
-        keyring: &Keyring,
-    ) -> Result<C, DialError> {
-        self.link(address, keyring, C::SERVICE).await.map(C::over)
-    }
-
     /// Connects to the master over TLS.
     pub(crate) async fn call<C: Client>(&self, member: &Member) -> C {
         self.dial(&self.address, &member.keyring).await.unwrap()
-    }
-
-    /// Connects to the master's socket.
-    pub(crate) async fn local<C: Client>(&self) -> C {
-        self.dial(&self.socket, &Keyring::default()).await.unwrap()
     }
 
     /// Opens a session that nothing renews.
@@ -343,44 +134,6 @@ impl World {
         };
         Dfs::connect_as(settings, Arc::new(SystemClock), keyring.clone()).await
     }
-}
-
-/// Starts a master whose socket, authority and identity lie beside its data folder.
-async fn start_master(
-    data: &Path,
-    address: &str,
-    clock: &Arc<SkippingClock>,
-) -> (Arc<Leader>, String, RunningMaster) {
-    fs::create_dir_all(data).unwrap();
-    let mut settings = dfs_master::config::Settings::local(data.into(), vec![address.to_owned()]);
-    settings.socket = Some(data.with_file_name("socket").display().to_string());
-    settings.authority = Some(data.with_file_name("authority"));
-    settings.identity = Some(data.with_file_name("identity"));
-    let stores = Stores {
-        disk: RealDisk::open(data).unwrap(),
-        tables: Storage::Folder(data.join("tables")),
-    };
-    let life = CancellationToken::new();
-    let started = dfs_master::daemon::start_on(settings, stores, clock.clone(), life.clone());
-    let (mut running, services) = started.await.unwrap();
-    (
-        services.leader().unwrap(),
-        running.addresses.remove(0),
-        (life.drop_guard(), running.ended),
-    )
-}
-
-/// Renames a daemon's socket and returns the new address. Links would otherwise move from TLS to
-/// the socket, where every call is allowed.
-fn hide(socket: &Path) -> String {
-    let hidden = socket.with_extension("hidden");
-    fs::rename(socket, &hidden).unwrap();
-    format!("unix:{}", hidden.display())
-}
-
-fn unique(stem: &str) -> String {
-    static NEXT: AtomicU32 = AtomicU32::new(1);
-    format!("{stem}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 pub(crate) fn hello() -> SessionHello {

@@ -41,16 +41,16 @@ async fn machines_that_were_off_for_a_year_work_again() {
 
     // Each quarter outdates one of the block keys that the minion had.
     for _ in 0..4 {
-        let before = world.leader.trust.key_number();
+        let before = world.leader().trust.key_number();
         world.clock.skip(Duration::from_secs(92 * 24 * 3600));
         until("the block keys change", async || {
-            world.leader.trust.key_number() > before
+            world.leader().trust.key_number() > before
         })
         .await;
     }
     let minion = world.start_minion(member, world.copy(&disk)).await;
     until("the minion has reported again", async || {
-        let roster = world.leader.minions.roster.lock();
+        let roster = world.leader().minions.roster.lock();
         let known = roster.get(id).unwrap();
         known.registration.addresses.contains(&minion.address) && !known.report_wanted
     })

@@ -128,7 +128,7 @@ async fn external_certificates_expire_and_their_replacements_are_reread() {
     run(&world, "rm -r issuer; dfs authority issuer issuer");
     let renewed = issue(&world, &name, HOUR);
     until("the renewal ends", async || {
-        !world.leader.trust.authority().unwrap().has_previous()
+        !world.leader().trust.authority().unwrap().has_previous()
     })
     .await;
     write(&mounted, InodeId::ROOT, "fourth", &data).await;

@@ -54,7 +54,7 @@ fn trusting(world: &World, keyring: &Keyring) -> Keyring {
     let mut certificates = held.certificates().clone();
     certificates.authorities = vec![
         world
-            .leader
+            .leader()
             .trust
             .authority()
             .unwrap()
@@ -143,7 +143,7 @@ async fn the_previous_authority_counts_until_the_last_machine_has_changed() {
     minion.await.unwrap();
 
     let mounted = mount_from_folder(&world, &laptop).await;
-    let ended = async || !world.leader.trust.authority().unwrap().has_previous();
+    let ended = async || !world.leader().trust.authority().unwrap().has_previous();
     until("the renewal ends without an administrator", ended).await;
     changed_over(&world, &[&laptop]).await;
     write(&mounted, InodeId::ROOT, "after", &DATA).await;
@@ -195,11 +195,11 @@ async fn revoking_a_stolen_master_makes_its_authority_worthless() {
         .unwrap()
         .unwrap();
     let invited = world
-        .leader
+        .leader()
         .trust
         .tokens
         .lock()
-        .invite(&token.secret, world.leader.now());
+        .invite(&token.secret, world.leader().now());
     assert!(invited.is_err());
     let renewal = revoked.renewal.unwrap();
     assert!(!renewal.previous_counts && unrenewed(&renewal).contains(&off.id));

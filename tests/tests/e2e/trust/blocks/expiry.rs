@@ -29,7 +29,7 @@ async fn a_capability_outlasts_a_restart_and_expires_within_two_hours() {
     let pass_hour = async |world: &World, number| {
         world.clock.skip(Duration::from_secs(3600));
         until("the keys rotate", async || {
-            world.leader.trust.key_number() == number
+            world.leader().trust.key_number() == number
         })
         .await;
     };
@@ -41,7 +41,7 @@ async fn a_capability_outlasts_a_restart_and_expires_within_two_hours() {
     );
 
     world.restart_master().await;
-    assert_eq!(world.leader.trust.key_number(), 1);
+    assert_eq!(world.leader().trust.key_number(), 1);
     pass_hour(&world, 2).await;
     until("the old key is gone", async || {
         fetch(&link, &old, 0..1).await == unauthorized(&old)
@@ -61,7 +61,7 @@ async fn reads_and_writes_continue_when_all_capabilities_expire() {
     let mut expected = pattern(2, SMALL);
 
     // The minions change keys one by one, in the middle of these writes.
-    world.leader.trust.rotate_block_keys(2).await.unwrap();
+    world.leader().trust.rotate_block_keys(2).await.unwrap();
     let mut arrived = std::pin::pin!(await_keys(&world, &ann, inode));
     let mut is_over = false;
     while !is_over {
@@ -85,7 +85,7 @@ async fn reads_and_writes_continue_when_all_capabilities_expire() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn layouts_and_open_blocks_survive_the_securing_of_their_cluster() {
-    let mut world = World::open(2).await;
+    let world = World::open(2).await;
     let keyring = Keyring::default();
     let dfs = world.try_mount(&keyring).await.unwrap();
     let inode = write(&dfs, InodeId::ROOT, "early", &pattern(1, SMALL)).await;
@@ -94,14 +94,14 @@ async fn layouts_and_open_blocks_survive_the_securing_of_their_cluster() {
     world.secure().await;
     for index in 0..world.minions.len() {
         let member = world.member(Role::Minion).await;
-        let minion = &mut world.minions[index];
+        let minion = &world.minions[index];
         member
             .keyring
             .credentials()
             .unwrap()
             .save(&minion.member.folder)
             .unwrap();
-        let owners = &world.leader.trust.owners;
+        let owners = &world.leader().trust.owners;
         until("the minion has its identity", async || {
             owners.of_minion(minion.id) == Some(member.id)
         })

@@ -161,13 +161,13 @@ async fn an_append_reaches_only_the_minions_of_its_capability() {
     assert_eq!(fetch(&last, &place, 0..4).await.unwrap(), b"data");
 
     // A mount likewise learns which identity must answer for each minion.
-    for entry in world.leader.minions.roster_entries() {
+    for entry in world.leader().minions.roster_entries() {
         assert_eq!(entry.identity, Some(minion(&world, entry.minion).member.id));
     }
 
     // Neither the log nor the reply cache holds the capability.
-    world.leader.settled().await.unwrap();
-    world.leader.host.group.checkpoint().await.unwrap();
+    world.leader().settled().await.unwrap();
+    world.leader().host.group.checkpoint().await.unwrap();
     let mut paths = vec![world.data.join("log"), world.data.join("tables")];
     while let Some(path) = paths.pop() {
         match path.read_dir() {

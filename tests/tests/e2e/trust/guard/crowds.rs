@@ -15,10 +15,10 @@ async fn an_identity_at_its_limit_loses_its_longest_silent_session() {
     );
     let master: MasterClient = world.call(&crowd).await;
     let open = async || master.open_session(soon(), hello()).await.unwrap();
-    let table = || world.leader.sessions.table.lock();
+    let table = || world.leader().sessions.table.lock();
     let mut sessions = Vec::new();
     for _ in 0..103 {
-        table().renew_all(world.leader.now());
+        table().renew_all(world.leader().now());
         for opened in join_all((0..10).map(|_| open())).await {
             match opened {
                 Ok(grant) => sessions.push(grant.session),
@@ -35,9 +35,9 @@ async fn an_identity_at_its_limit_loses_its_longest_silent_session() {
     while open().await.is_err() {
         world.clock.skip(Duration::from_millis(200));
         for session in &sessions {
-            assert!(table().renew(*session, world.leader.now()));
+            assert!(table().renew(*session, world.leader().now()));
         }
-        let silence = table().silence(silent, world.leader.now());
+        let silence = table().silence(silent, world.leader().now());
         assert!(silence.unwrap() < Duration::from_secs(20));
         poll.tick().await;
     }

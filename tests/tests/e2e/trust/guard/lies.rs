@@ -62,7 +62,7 @@ async fn extreme_figures_and_texts_leave_the_master_serving() {
     });
     extreme.await.unwrap();
 
-    assert!(Ticks::default().tick(&world.leader).await.is_empty());
+    assert!(Ticks::default().tick(world.leader()).await.is_empty());
     let admin: AdminClient = world.local().await;
     let status = admin.status(soon()).await.unwrap().unwrap();
     let host = &status.minions[0].host;
@@ -86,7 +86,14 @@ async fn claiming_and_disowning_a_replica_costs_one_copy_at_most() {
     let dfs = world.mount(&member).await;
     let inode = write(&dfs, InodeId::ROOT, "file", &bytes).await;
     dfs.shutdown(PATIENCE).await.unwrap();
-    let first = || world.leader.reader.blocks(BlockId(0), 1).unwrap().remove(0);
+    let first = || {
+        world
+            .leader()
+            .reader
+            .blocks(BlockId(0), 1)
+            .unwrap()
+            .remove(0)
+    };
     until("the seal", async || first().1.whole() == 3).await;
     let (block, liar) = (first().0, FakeMinion::start(&world).await);
     let counts = || {
@@ -134,7 +141,7 @@ async fn claiming_and_disowning_a_replica_costs_one_copy_at_most() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_impossible_seal_does_not_cost_an_honest_replica() {
     let world = World::secured(2).await;
-    let (leader, member) = (&world.leader, world.member(Role::Client).await);
+    let (leader, member) = (world.leader(), world.member(Role::Client).await);
     let dfs = world.mount(&member).await;
     write(&dfs, InodeId::ROOT, "file", &[7; 10_000]).await;
     let (block, _) = leader.reader.blocks(BlockId(0), 1).unwrap().remove(0);

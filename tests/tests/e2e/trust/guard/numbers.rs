@@ -18,7 +18,7 @@ use dfs_trust::{Credentials, Role};
 async fn a_minion_cannot_speak_for_another_also_after_a_restart() {
     let mut world = World::secured(1).await;
     let (minion, other) = (world.minions[0].id, world.member(Role::Minion).await);
-    let genuine = world.leader.reader.minions().unwrap().remove(0).1;
+    let genuine = world.leader().reader.minions().unwrap().remove(0).1;
     world.minions.remove(0).stop().await;
     for _ in 0..2 {
         let link = world.link(&world.address, &other.keyring, ServiceKind::Control);
@@ -35,7 +35,10 @@ async fn a_minion_cannot_speak_for_another_also_after_a_restart() {
         assert!(matches!(by_disks.await, Ok(Err(FsError::Denied(_)))));
         world.restart_master().await;
     }
-    assert_eq!(world.leader.reader.minions().unwrap(), [(minion, genuine)]);
+    assert_eq!(
+        world.leader().reader.minions().unwrap(),
+        [(minion, genuine)]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,12 +73,12 @@ async fn only_the_minion_with_the_disks_adopts_a_number_of_an_open_cluster() {
     let claim = control.register(soon(), registration(Some(minion.id), 1), true);
     assert!(matches!(claim.await, Ok(Err(FsError::Denied(_)))));
     let numbered = FakeMinion::start(&world).await;
-    let known = world.leader.reader.minions().unwrap().remove(0).1;
+    let known = world.leader().reader.minions().unwrap().remove(0).1;
     let second = numbered.control.register(soon(), known.registration, true);
     assert!(matches!(second.await, Ok(Err(FsError::Denied(_)))));
     let credentials = Credentials::load(&member.folder).unwrap().unwrap();
     credentials.save(&minion.member.folder).unwrap();
-    let owners = &world.leader.trust.owners;
+    let owners = &world.leader().trust.owners;
     until("the adoption", async || {
         owners.of_minion(minion.id) == Some(member.id)
     })
@@ -91,7 +94,7 @@ async fn a_disk_image_cloned_with_its_identity_is_refused_while_the_original_run
     let image = world.copy(&data);
     let original = world.start_minion(member.clone(), data).await;
     let is_listed = || {
-        let roster = world.leader.minions.roster.lock();
+        let roster = world.leader().minions.roster.lock();
         roster
             .get(id)
             .unwrap()

@@ -94,21 +94,23 @@ async fn a_claim_without_a_matching_receipt_does_not_stop_the_master() {
             .any(|alarm| alarm.what.contains("refused")),
         "{status:?}"
     );
-    assert!(world.leader.standby.outdated.borrow().is_none());
+    assert!(world.leader().standby.outdated.borrow().is_none());
 }
 
 /// Returns the master to its folder of `starts` starts ago, and returns the reason of its stop. The
 /// minion restarts too, so the receipt comes from its disk.
 async fn go_back(starts: usize) -> String {
     let mut world = World::secured(1).await;
-    let old = world.data.clone();
-    for _ in 0..starts {
+    world.stop_master().await;
+    let old = world.copy(&world.data);
+    world.start_master().await;
+    for _ in 1..starts {
         world.restart_master().await;
     }
     world.member(Role::Client).await;
     let minion = world.minions.remove(0);
     let (member, data) = (minion.member.clone(), minion.data.clone());
-    let applied = world.leader.reader.applied();
+    let applied = world.leader().reader.applied();
     until("the minion has a receipt", async || {
         let stored = fs::read(data.join("keepsake/receipt")).unwrap_or_default();
         LogReceipt::decode(&stored).is_some_and(|receipt| receipt.reached.index >= applied)

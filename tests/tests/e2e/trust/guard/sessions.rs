@@ -16,7 +16,7 @@ async fn assert_foreign(world: &World, member: &Member, session: SessionId) {
         let has_none = reply.starts_with("OpenSession(Ok") || reply.starts_with("Statfs(Ok");
         assert!(has_none || reply.contains("Err(SessionEnded"), "{reply}");
     }
-    assert!(world.leader.sessions.table.lock().is_open(session));
+    assert!(world.leader().sessions.table.lock().is_open(session));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,7 +47,7 @@ async fn a_mount_continues_its_session_when_it_gets_an_identity() {
     let (world, keyring) = (World::open(0).await, Keyring::watch(Vec::new()));
     let dfs = world.try_mount(&keyring).await.unwrap();
     let before = write(&dfs, InodeId::ROOT, "before", b"plain").await;
-    let session = world.leader.reader.sessions(SessionId(0), 1).unwrap()[0].0;
+    let session = world.leader().reader.sessions(SessionId(0), 1).unwrap()[0].0;
     world.secure().await;
     let read_only = Rights {
         read_only: true,
@@ -59,7 +59,7 @@ async fn a_mount_continues_its_session_when_it_gets_an_identity() {
     let trust: TrustClient = world.local().await;
     trust.close(soon()).await.unwrap().unwrap();
     keyring.install(Credentials::load(&owner.folder).unwrap().unwrap());
-    let owners = &world.leader.trust.owners;
+    let owners = &world.leader().trust.owners;
     until("the adoption", async || {
         owners.of_session(session).is_some()
     })

@@ -63,7 +63,7 @@ async fn the_same_keys_may_ask_the_next_leader_until_they_are_revoked() {
         "unknown",
     );
     assert_eq!(
-        world.leader.trust.identities().len(),
+        world.leader().trust.identities().len(),
         2,
         "the master and the laptop"
     );
@@ -83,7 +83,7 @@ async fn the_same_keys_may_ask_the_next_leader_until_they_are_revoked() {
 async fn only_the_recorded_key_is_admitted_and_it_never_expires() {
     let world = World::secured(0).await;
     let member = world.member(Role::Client).await;
-    let authority = world.leader.trust.authority().unwrap();
+    let authority = world.leader().trust.authority().unwrap();
     let keyring = Keyring::of(authority.credentials(member.keyring.principal().unwrap()));
     assert_shut_out(
         &world,
@@ -108,7 +108,7 @@ async fn a_machine_with_the_disks_of_a_silent_minion_takes_over_its_number() {
     let heir = Applicant::with_disks_of(&world, minion);
     let token = world.invite(Role::Minion, Rights::default()).await;
     until("it is alive", async || {
-        world.leader.minions.roster.lock().is_alive(minion)
+        world.leader().minions.roster.lock().is_alive(minion)
     })
     .await;
     assert_refused(heir.present(&token).await, "still runs");

@@ -107,7 +107,7 @@ async fn without_the_authority_a_minions_socket_recovers_all_data() {
     );
     assert!(run(&world, &recover).unwrap().contains("must join again"));
     world.start_master().await;
-    assert!(!world.leader.trust.is_valid(earlier.id));
+    assert!(!world.leader().trust.is_valid(earlier.id));
     let minion = &world.minions[0];
     Applicant::with_disks_of(&world, minion.id)
         .join(&world, &minion.member.folder)

@@ -45,7 +45,7 @@ async fn a_revoked_mount_loses_its_leases_locks_and_open_blocks_for_good() {
     })
     .await;
     until("its links are closed", async || {
-        world.leader.trust.links(stolen.id) == 0
+        world.leader().trust.links(stolen.id) == 0
     })
     .await;
     assert!(held.write(Some(0), b"late", false).await.is_err() || held.fsync().await.is_err());
@@ -53,7 +53,7 @@ async fn a_revoked_mount_loses_its_leases_locks_and_open_blocks_for_good() {
     wanted.lock(lock).await.unwrap();
     assert_eq!(read(&other, inode).await.unwrap(), CONTENT);
     until("its blocks are sealed", async || {
-        let blocks = world.leader.reader.blocks(BlockId(0), 100).unwrap();
+        let blocks = world.leader().reader.blocks(BlockId(0), 100).unwrap();
         blocks.iter().all(|(_, row)| row.state != BlockState::Open)
     })
     .await;
@@ -81,7 +81,7 @@ async fn a_minion_with_the_only_copy_is_revoked_only_on_demand_and_can_join_agai
         trust.revoke(soon(), vec![identity], false).await.unwrap(),
         "--lose-blocks",
     );
-    assert!(world.leader.trust.is_valid(identity));
+    assert!(world.leader().trust.is_valid(identity));
 
     trust
         .revoke(soon(), vec![identity], true)

@@ -46,7 +46,7 @@ async fn plain_tcp_ends_by_itself_when_the_last_daemon_has_changed_to_tls() {
         .join(&world, &minion.member.folder)
         .await;
     write(&mount, InodeId::ROOT, "during", &CONTENT).await;
-    world.leader.trust.close_when_joined().await.unwrap();
+    world.leader().trust.close_when_joined().await.unwrap();
     assert!(accepts_plain(&world).await, "the mount still needs it");
     let idle = world
         .link(&world.address, &Keyring::default(), ServiceKind::Master)
@@ -96,7 +96,7 @@ async fn a_master_without_its_authority_refuses_tcp_until_init_makes_a_new_one()
 
     world.secure().await;
     assert!(!accepts_plain(&world).await);
-    assert!(!world.leader.trust.is_valid(earlier.id));
+    assert!(!world.leader().trust.is_valid(earlier.id));
     world.session(&world.member(Role::Client).await).await;
 }
 

@@ -32,7 +32,7 @@ impl Applicant {
     }
 
     pub(super) fn with_disks_of(world: &World, minion: MinionId) -> Applicant {
-        let roster = world.leader.minions.roster.lock();
+        let roster = world.leader().minions.roster.lock();
         let disks = roster.get(minion).unwrap().registration.disks.iter();
         Applicant {
             disks: disks.map(|one| one.disk).collect(),
@@ -103,7 +103,7 @@ pub(super) async fn has_alarm(world: &World, words: &str) -> bool {
 pub(super) async fn await_report(world: &World, minion: MinionId, address: &str) {
     until("the minion has reported", async || {
         world
-            .leader
+            .leader()
             .minions
             .roster
             .lock()
