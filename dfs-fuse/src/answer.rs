@@ -17,10 +17,11 @@ use dfs_client::{Call, Error, Program, Settings};
 use dfs_host::{
     board::{Board, Row},
     monitor::Operation,
+    task,
 };
 use dfs_proto::{error::FsError, id::InodeId};
 use fuser::Errno;
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use std::{
     future::Future,
     pin::pin,
@@ -127,7 +128,7 @@ impl Answers {
 
     /// Spawns `work` without a deadline. The task must send its own reply and handle interrupts.
     pub(crate) fn spawn_unbounded(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(work);
+        task::spawn_on(&self.runtime, work);
     }
 
     /// Runs `work`, in a task if it has to wait. Replies with `done` on success, and with an errno on failure.
@@ -143,7 +144,7 @@ impl Answers {
         W: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let (since, call) = (Instant::now(), Call::default());
-        let mut work = Box::pin(call.clone().scope(work));
+        let mut work = call.clone().scope(work).boxed();
         let is_delayed = self.departures.delays(request);
         if is_often_local(request.verb) && !is_delayed {
             // A task would cost two thread wake-ups, which is more than the work itself.
@@ -152,11 +153,24 @@ impl Answers {
                 return self.reply((request, since), reply, outcome, done);
             }
         }
+        let start = (request, since, call, is_delayed);
+        self.in_task(start, reply, work, Box::new(done));
+    }
+
+    /// The part of [`Answers::later`] that waits. Its arguments are boxed, so that it is compiled
+    /// once for each kind of reply, not for each caller.
+    fn in_task<R: Refuse, T: Send + 'static>(
+        &self,
+        (request, since, call, is_delayed): (Request, Instant, Call, bool),
+        reply: R,
+        work: BoxFuture<'static, Result<T, Error>>,
+        done: Box<dyn FnOnce(R, T) + Send>,
+    ) {
         let (answers, caller) = (self.clone(), self.interrupts.current());
         let (row, busy) = (self.unanswered(request), Busy::of(&self.tasks));
         // The writeback of a mapping has no caller, and a recall may be waiting for it.
         let write_back = caller.is_none().then(|| Busy::of(&self.write_backs));
-        self.runtime.spawn(Program::carry(async move {
+        let task = async move {
             let _write_back = write_back;
             let is_delayed = is_delayed && caller.is_some();
             let mut work = pin!(async {
@@ -181,8 +195,10 @@ impl Answers {
                 busy
             };
             let departures = &answers.departures;
+            let (refuse, work) = (Box::new(refuse), work.map(drop).boxed());
             departures.finish((request, &call), refuse, work).await;
-        }));
+        };
+        self.spawn_unbounded(Program::carry(task.boxed()));
     }
 
     fn reply<R: Refuse, T>(

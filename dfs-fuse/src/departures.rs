@@ -6,7 +6,7 @@
 use crate::metrics::{Request, Verb};
 use dfs_client::{Call, Dfs};
 use dfs_proto::id::InodeId;
-use futures::future::{OptionFuture, join3};
+use futures::future::{BoxFuture, OptionFuture, join3};
 use std::sync::OnceLock;
 use tokio::sync::watch;
 
@@ -69,8 +69,8 @@ impl Departures {
     pub(crate) async fn finish<G>(
         &self,
         (request, call): (Request, &Call),
-        refuse: impl FnOnce() -> G,
-        work: impl Future,
+        refuse: Box<dyn FnOnce() -> G + Send + '_>,
+        work: BoxFuture<'_, ()>,
     ) {
         let is_in_doubt = !call.withdraw();
         self.in_doubt

@@ -22,6 +22,7 @@ pub mod report;
 pub mod runtime;
 pub mod settings;
 pub mod signals;
+pub mod task;
 pub mod threads;
 pub mod version;
 

@@ -24,7 +24,7 @@ use crate::{
     members::{Fate, Member},
     standby::inquire_at_start,
 };
-use dfs_host::{clock::Clock, disk::RealDisk, folder::FolderLock, notify};
+use dfs_host::{clock::Clock, disk::RealDisk, folder::FolderLock, notify, task};
 use dfs_meta::{
     apply::Storage,
     tables::{rows::SecurityRow, txn::Rows},
@@ -187,12 +187,12 @@ async fn serve(
             .clone()
             .run_until_cancelled_owned(watch::for_leader(Arc::clone(&member))),
     );
-    let leading = tokio::spawn(lead::run(Arc::clone(&services), first, shutdown.clone()));
+    let leading = task::spawn(lead::run(Arc::clone(&services), first, shutdown.clone()));
     let running = Running {
         addresses,
         page: member.host.metrics.page.get().cloned(),
         filesystem: member.host.filesystem,
-        ended: tokio::spawn(async move {
+        ended: task::spawn(async move {
             let ended =
                 wait_and_stop(&member, leading, &shutdown, &closing, folder.as_deref()).await;
             accepting.wait().await;

@@ -30,7 +30,7 @@ use dfs_host::{
     folder::{self, FolderLock},
     identity,
     monitor::note_url,
-    threads,
+    task, threads,
 };
 use dfs_proto::{
     activity::Reporter,
@@ -187,7 +187,7 @@ async fn start_on(
         clock,
         late: Arc::clone(&heartbeats.scrub),
     };
-    let ended = tokio::spawn(async move {
+    let ended = task::spawn(async move {
         let ended = tokio::select! {
             () = scrubber.run() => Ok(()),
             () = Arc::clone(&heartbeats.orders).drain_disks() => Ok(()),
@@ -375,7 +375,7 @@ impl Parts {
                 caller,
                 service: service.for_link(&caller).serve(),
             });
-            tokio::spawn(answer(requests, gate.closing(&caller, &links)));
+            task::spawn(answer(requests, gate.closing(&caller, &links)));
         });
         serve(listener, identity, services, stop)
     }

@@ -15,7 +15,7 @@ use crate::{
     standby::Catalog,
     store::{READ_BYTES_MAX, Store},
 };
-use dfs_host::threads;
+use dfs_host::{task, threads};
 use dfs_proto::{
     block::{Capability, ReplicaState},
     error::BlockError,
@@ -83,7 +83,7 @@ impl Service {
         let refused = || BlockError::Unavailable("too many bytes in flight".into());
         let permit = timeout(WAIT_MAX, self.flights.admit(bytes, behind)).await;
         let permit = permit.ok().flatten().ok_or_else(refused)?;
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let answer = work.await;
             drop(permit);
             answer
@@ -281,7 +281,7 @@ impl Minion for Service {
         let own = self.own_identity.read().clone();
         let unregistered = || DiskRefusal::Declined("the minion has not registered yet".to_owned());
         let owner = own.filesystem.zip(own.minion).ok_or_else(unregistered)?;
-        let changed = tokio::spawn(self.hotplug.change(owner, path, change)).await;
+        let changed = task::spawn(self.hotplug.change(owner, path, change)).await;
         changed.map_err(|error| DiskRefusal::Declined(error.to_string()))?
     }
 

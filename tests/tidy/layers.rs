@@ -113,7 +113,8 @@ const LAYERS: &[(&str, Layers)] = &[
                 0,
                 &[
                     "clock", "disk", "limits", "settings", "logs", "notify", "runtime", "signals",
-                    "boot", "buffers", "folder", "procfs", "progress", "threads", "version",
+                    "boot", "buffers", "folder", "procfs", "progress", "task", "threads",
+                    "version",
                 ],
             ),
             (

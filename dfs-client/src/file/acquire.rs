@@ -9,6 +9,7 @@ use crate::{
     link::{Reply, Session, Source},
     outbox::Terms,
 };
+use dfs_host::task;
 use dfs_proto::{
     attr::FileKind,
     change::Change,
@@ -130,7 +131,7 @@ async fn missed(core: &Arc<Core>, table: &Arc<Table>, intent: Intent, (directory
                 .acquired(acquired.unwrap_or(0));
             drop(only_one);
         });
-    let _ = timeout(WAIT_MAX, core.runtime.spawn(acquiring)).await;
+    let _ = timeout(WAIT_MAX, task::spawn_on(&core.runtime, acquiring)).await;
 }
 
 /// Returns the number of inodes that the master has leased as requested.

@@ -5,6 +5,7 @@
 
 use super::state::File;
 use crate::{error::Error, write::Charge};
+use dfs_host::task;
 use dfs_proto::time::Timestamp;
 use futures::future::join_all;
 use std::sync::Arc;
@@ -79,7 +80,7 @@ impl File {
     /// Starts write-back in a background task.
     pub(crate) fn kick(self: &Arc<Self>) {
         let file = self.clone();
-        self.core.runtime.spawn(async move {
+        task::spawn_on(&self.core.runtime, async move {
             file.write_back().await;
         });
     }

@@ -11,6 +11,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
+use dfs_host::task;
 use dfs_proto::{
     extent::{Extent, FileRange},
     id::BlockId,
@@ -143,7 +144,7 @@ impl File {
         if is_beside_others && !self.is_leased() {
             // Another read may block the invalidation of the whole file for a long time.
             let forgotten = self.core.cache_holder.forget_bytes(self.inode, range);
-            self.core.runtime.spawn(forgotten);
+            task::spawn_on(&self.core.runtime, forgotten);
         }
         true
     }

@@ -7,6 +7,7 @@ use crate::{
     write::{Owner, Sent},
 };
 use bytes::Bytes;
+use dfs_host::task;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
@@ -33,7 +34,7 @@ impl File {
 
     fn sending(self: &Arc<Self>, number: u64, sync: bool) -> JoinHandle<()> {
         let file = self.clone();
-        self.core.runtime.spawn(async move {
+        task::spawn_on(&self.core.runtime, async move {
             loop {
                 let error = match file.try_send(number, sync).await {
                     Ok(()) => break,

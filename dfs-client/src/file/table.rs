@@ -18,6 +18,7 @@ use crate::{
     file::{File, core::Core},
     link::Session,
 };
+use dfs_host::task;
 use dfs_proto::{change::Change, id::InodeId, view::View};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -188,7 +189,7 @@ impl Table {
             in_use && core.attrs.is_aging(file.inode, now)
         };
         for file in self.all().into_iter().filter(old) {
-            core.runtime.spawn(async move {
+            task::spawn_on(&core.runtime, async move {
                 if let Err(error) = file.refresh().await {
                     tracing::debug!(inode = %file.inode, "lease renewal failed: {error}");
                 }

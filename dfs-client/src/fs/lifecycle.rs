@@ -8,7 +8,7 @@ use crate::{
     settings::Settings,
 };
 use dfs_host::disk::Disk;
-use dfs_host::{clock::Clock, journal::Journal};
+use dfs_host::{clock::Clock, journal::Journal, task};
 use dfs_proto::error::FsError;
 use dfs_proto::wire::Keyring;
 use futures::future::join_all;
@@ -80,7 +80,8 @@ impl Dfs {
         if self.saver.open(folder, disk) {
             // The task tries again, and logs a failure.
             let _ = self.saver.update(true).await;
-            self.core.runtime.spawn(
+            task::spawn_on(
+                &self.core.runtime,
                 self.stop
                     .0
                     .clone()

@@ -2,6 +2,7 @@
 
 use super::Dfs;
 use crate::error::Error;
+use dfs_host::task;
 use dfs_proto::{error::FsError, id::InodeId, view::Space};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -31,7 +32,7 @@ impl Dfs {
     /// over 500 ms, returns the last result for the inode. In an outage, that of the root serves too.
     pub async fn statfs(&self, inode: InodeId) -> Result<Space, Error> {
         let dfs = self.clone();
-        let mut asking = self.core.runtime.spawn(async move {
+        let mut asking = task::spawn_on(&self.core.runtime, async move {
             // Deferred changes count if they arrive soon.
             let _ = timeout(STATFS_WAIT, dfs.core.master.drain_current()).await;
             dfs.ask_space(inode).await

@@ -12,6 +12,7 @@ use crate::{
     link::{Failure, MinionFailure, Minions},
 };
 use bytes::{Bytes, BytesMut};
+use dfs_host::task;
 use dfs_proto::{
     block::BlockPlace, error::BlockError, extent::Extent, id::BlockId, service::RANGES_MAX,
     session::BadReplica,
@@ -231,7 +232,7 @@ impl Fetcher {
             return all;
         }
         let (fetcher, place) = (self.clone(), place.clone());
-        self.runtime.spawn(async move {
+        task::spawn_on(&self.runtime, async move {
             let results = fetcher.fetch_parts(&place, &parts).await;
             for ((unit, (sender, _room)), fetched) in parts.into_iter().zip(senders).zip(results) {
                 let fetched = fetched.map(Arc::new);

@@ -9,6 +9,7 @@ use crate::{
     cache::Run,
     link::{Failure, MinionFailure, Minions, Order, Patience},
 };
+use dfs_host::task;
 use dfs_proto::{block::BlockPlace, checksum::Crc32c, id::MinionId, service::BlockBytes};
 use futures::{StreamExt, stream::FuturesUnordered};
 use std::{sync::Arc, time::Duration};
@@ -218,7 +219,7 @@ async fn attempt(
 fn spawn_probe(minions: &Arc<Minions>, range: Range<'_>, runtime: &Handle, minion: MinionId) {
     let (minions, place) = (minions.clone(), range.place.clone());
     let parts = range.parts.to_vec();
-    runtime.spawn(async move {
+    task::spawn_on(runtime, async move {
         let range = Range {
             place: &place,
             parts: &parts,

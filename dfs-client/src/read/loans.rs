@@ -9,6 +9,7 @@ use bytes::Bytes;
 use dfs_host::{
     limits,
     loan::{EXCHANGE_MAX, Loan, Miss},
+    task,
 };
 use dfs_proto::{block::BlockPlace, id::BlockId};
 use lru::LruCache;
@@ -123,7 +124,7 @@ impl Loans {
             Standing::Asked(_) | Standing::Failed | Standing::Held(_) => return,
         }
         let loans = self.clone();
-        runtime.spawn(async move {
+        task::spawn_on(runtime, async move {
             match timeout(EXCHANGE_MAX, Loan::borrow(&socket, filesystem, block)).await {
                 Ok(Ok(loan)) => loans.set(block, Standing::Held(Arc::new(loan))),
                 failed => {

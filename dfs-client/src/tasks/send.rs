@@ -9,6 +9,7 @@ use crate::{
     write::{Owner, RIDE_BYTES, Sent},
 };
 use bytes::Bytes;
+use dfs_host::task;
 use dfs_proto::{
     change::{Change, CommitBytes},
     error::FsError,
@@ -82,7 +83,7 @@ async fn sync(core: &Core, mut ends: Vec<(BlockId, u32)>) -> Result<Vec<(BlockId
     ends.dedup_by_key(|(block, _)| *block);
     let blocks = core.blocks.clone();
     // A cancelled seal would suspend the session's lease.
-    let synced = core.runtime.spawn(async move {
+    let synced = task::spawn_on(&core.runtime, async move {
         blocks.sync(ends.iter().copied()).await?;
         Ok(blocks.news(ends.iter().map(|(block, _)| *block)))
     });
@@ -157,7 +158,7 @@ async fn append(
     loop {
         let (blocks, session, segments) = (core.blocks.clone(), session.clone(), segments.to_vec());
         // A cancelled allocation would suspend the session's lease.
-        let sent = core.runtime.spawn(async move {
+        let sent = task::spawn_on(&core.runtime, async move {
             let share = blocks.shared(owner.policy);
             blocks.send(&share, &session, owner, segments, sync).await
         });

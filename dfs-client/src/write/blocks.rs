@@ -12,6 +12,7 @@ use crate::{
     error::Error,
     link::{Failure, Master, MinionFailure, Minions, Session, Wait, Waits},
 };
+use dfs_host::task;
 use dfs_proto::{
     block::{BlockPlace, Copies},
     change::{Change, Changed},
@@ -361,7 +362,7 @@ impl Blocks {
         let Some(blocks) = self.me.upgrade() else {
             return;
         };
-        self.runtime.spawn(async move {
+        task::spawn_on(&self.runtime, async move {
             let until = Instant::now();
             match blocks.allocate(&session, owner, &[], until).await {
                 Ok(block) => blocks.spares.lock().push(block),
@@ -433,7 +434,7 @@ impl Blocks {
             return;
         }
         let (master, block) = (self.master.clone(), block.clone());
-        self.runtime.spawn(async move {
+        task::spawn_on(&self.runtime, async move {
             let id = block.id();
             let seal = Change::Seal { block: id, length };
             // Retry, because an open block is never re-replicated.
@@ -480,7 +481,7 @@ impl Blocks {
         }
         // The allocation reply was lost, so the block is empty.
         let master = self.master.clone();
-        self.runtime.spawn(async move {
+        task::spawn_on(&self.runtime, async move {
             let seal = Change::Seal { block, length: 0 };
             let sealed = match master.session().await {
                 Ok(session) => master.change(&session, seal).await.map(drop),

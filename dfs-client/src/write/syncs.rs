@@ -5,6 +5,7 @@ use crate::{
     error::Error,
     link::{Failure, MinionFailure, Session},
 };
+use dfs_host::task;
 use dfs_proto::{
     change::Change,
     error::{BlockError, FsError},
@@ -270,7 +271,7 @@ impl Blocks {
         let all = self.all.lock();
         for block in all.values().filter(|block| block.closed_at().is_none()) {
             let (minions, block) = (self.minions.clone(), block.clone());
-            tokio::spawn(async move {
+            task::spawn(async move {
                 minions
                     .laggard(&block.place.replicas, &block.risky, block.least())
                     .await

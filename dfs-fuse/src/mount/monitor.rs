@@ -3,7 +3,10 @@
 use super::options;
 use crate::{answer::Answers, metrics::Verb, settings::Settings};
 use dfs_client::Dfs;
-use dfs_host::monitor::{Endpoint, EndpointError, Scrape, Site};
+use dfs_host::{
+    monitor::{Endpoint, EndpointError, Scrape, Site},
+    task,
+};
 use dfs_proto::wire::{Address, Keyring};
 use std::sync::Arc;
 use tokio_util::task::AbortOnDropHandle;
@@ -34,7 +37,7 @@ pub(super) fn serve(endpoint: Endpoint, dfs: &Dfs, answers: &Answers) -> AbortOn
         dfs: dfs.clone(),
         answers: answers.clone(),
     };
-    AbortOnDropHandle::new(tokio::spawn(endpoint.serve(Arc::new(monitor))))
+    AbortOnDropHandle::new(task::spawn(endpoint.serve(Arc::new(monitor))))
 }
 
 struct Monitor {

@@ -31,6 +31,7 @@ use dfs_host::{
     identity,
     procfs::{self, mounts},
     settings::paths,
+    task,
 };
 use dfs_proto::{
     mount::{Lineage, PURPOSE},
@@ -152,8 +153,8 @@ impl Parts {
                 files,
                 lock_attempts,
                 tasks: vec![
-                    AbortOnDropHandle::new(tokio::spawn(adapter.past.clone().run())),
-                    AbortOnDropHandle::new(tokio::spawn(adapter.root.clone().follow())),
+                    AbortOnDropHandle::new(task::spawn(adapter.past.clone().run())),
+                    AbortOnDropHandle::new(task::spawn(adapter.root.clone().follow())),
                 ],
             },
             adapter,
@@ -189,7 +190,7 @@ pub(super) async fn run(
     answers.metrics.lineage.get_or_init(|| lineage);
     let _activity = activity::start(dfs, answers, process.clock.clone());
     let waiting = report::listen_for_outcome(&point.device);
-    let reports = AbortOnDropHandle::new(tokio::spawn(futures::future::join4(
+    let reports = AbortOnDropHandle::new(task::spawn(futures::future::join4(
         futures::future::OptionFuture::from(
             (!process.settings.tethered).then(|| health.clone().run()),
         ),

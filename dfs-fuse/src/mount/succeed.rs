@@ -16,7 +16,7 @@ use crate::{
     settings::Settings,
 };
 use dfs_client::{Dfs, HandoverError, Journal, Resumed, Successor};
-use dfs_host::{settings::Pinned, version};
+use dfs_host::{settings::Pinned, task, version};
 use dfs_proto::id::InodeId;
 use fuser::{Session, SessionACL};
 use std::{
@@ -197,7 +197,7 @@ impl<'a> Heir<'a> {
         blocking(move || Ok(stand_in.switch(device, waits, threads)?)).await?;
         std::mem::forget(unfinished);
         drop(resumed.detached);
-        parts.tasks.push(AbortOnDropHandle::new(tokio::spawn(rest)));
+        parts.tasks.push(AbortOnDropHandle::new(task::spawn(rest)));
         tracing::info!(
             files = resumption.open_files,
             locks = resumption.locks,

@@ -6,6 +6,7 @@ use crate::{
     leader::Leader,
     trust::{Access, init, renewal},
 };
+use dfs_host::task;
 use dfs_meta::command::MachinesChange;
 use dfs_meta::identity::{TrustChange, audit_log};
 use dfs_proto::{
@@ -38,7 +39,7 @@ pub struct TrustService {
 async fn to_the_end<T: Send + 'static>(
     change: impl Future<Output = Result<T, FsError>> + Send + 'static,
 ) -> Result<T, FsError> {
-    let ended = tokio::spawn(change).await;
+    let ended = task::spawn(change).await;
     ended.map_err(|error| FsError::Unavailable(error.to_string()))?
 }
 

@@ -12,6 +12,7 @@ use crate::{
     standby::inquire_of_silent,
     trust::{HEARTBEAT_MAX, renewal, resume},
 };
+use dfs_host::task;
 use dfs_meta::command::{Act, Outcome};
 use dfs_proto::error::FsError;
 use futures::future::OptionFuture;
@@ -175,8 +176,8 @@ async fn serve(
         }
     };
     let (ended, own, inquires) = (&term.ended, Arc::clone(&leader), services.inquires);
-    tokio::spawn(ticks::run(Arc::clone(&leader), ended.clone()));
-    tokio::spawn(ended.clone().run_until_cancelled_owned(async move {
+    task::spawn(ticks::run(Arc::clone(&leader), ended.clone()));
+    task::spawn(ended.clone().run_until_cancelled_owned(async move {
         let renewing = async {
             if let Err(error) = renewal::complete_forced(&own.trust).await {
                 tracing::warn!("a revoked master's authority still counts; run `dfs authority renew --now`: {error}");

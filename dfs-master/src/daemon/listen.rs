@@ -12,6 +12,7 @@ use crate::{
     members::Member,
     service::{AdminService, ControlService, LocatorService, MasterService},
 };
+use dfs_host::task;
 use dfs_proto::wire::{self, Link};
 use dfs_proto::{
     service::{Consensus, Locator},
@@ -199,17 +200,17 @@ impl Services {
                     from,
                     staged: Arc::default(),
                 };
-                tokio::spawn(answer(
+                task::spawn(answer(
                     channel(accepted.link).execute(Consensus::serve(service)),
                     closing,
                 ));
             }
             ServiceKind::Relay => {
-                tokio::spawn(closing.run_until_cancelled_owned(relay(member, accepted.link)));
+                task::spawn(closing.run_until_cancelled_owned(relay(member, accepted.link)));
             }
             ServiceKind::Locator => {
                 let service = LocatorService::of(member, &accepted);
-                tokio::spawn(answer(
+                task::spawn(answer(
                     channel(accepted.link).execute(Locator::serve(service)),
                     closing,
                 ));
@@ -306,6 +307,6 @@ impl Serving {
             | ServiceKind::Locator
             | ServiceKind::Relay => return,
         };
-        tokio::spawn(async move { held.closed().run_until_cancelled(serving).await });
+        task::spawn(async move { held.closed().run_until_cancelled(serving).await });
     }
 }

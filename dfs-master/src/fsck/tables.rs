@@ -2,7 +2,7 @@
 
 use super::runs::{Run, Runs};
 use crate::sessions::Sessions;
-use dfs_host::threads;
+use dfs_host::{task, threads};
 use dfs_meta::{
     command::Act,
     fsck::{Fix, with_place},
@@ -33,7 +33,7 @@ pub(crate) async fn tables(
             let of = totals.inodes + totals.blocks;
             let (run, fresh) = runs.begin(of, &sessions.host.clock, wish.repair);
             if fresh {
-                tokio::spawn(carry_out(Arc::clone(sessions), Arc::clone(&run), wish));
+                task::spawn(carry_out(Arc::clone(sessions), Arc::clone(&run), wish));
             }
             run
         }

@@ -3,7 +3,7 @@
 //! A separate task samples the clock, and a late sample indicates a stall. A long tick does not:
 //! the master still receives heartbeats while it waits for a slow disk.
 
-use dfs_host::clock::Clock;
+use dfs_host::{clock::Clock, task};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio_util::task::AbortOnDropHandle;
@@ -38,7 +38,7 @@ impl Awake {
     /// Samples until the returned handle is dropped.
     pub(crate) fn watch(&self, clock: &Arc<dyn Clock>) -> AbortOnDropHandle<()> {
         let (samples, clock) = (Arc::clone(&self.0), Arc::clone(clock));
-        AbortOnDropHandle::new(tokio::spawn(async move {
+        AbortOnDropHandle::new(task::spawn(async move {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 samples.lock().sample(clock.monotonic());

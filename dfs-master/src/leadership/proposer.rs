@@ -8,7 +8,7 @@ use crate::{
     metrics::Metrics,
     raft::{GroupError, Term},
 };
-use dfs_host::clock::Clock;
+use dfs_host::{clock::Clock, task};
 use dfs_meta::command::{Act, Command, Outcome};
 use dfs_proto::{error::FsError, time::Timestamp};
 use parking_lot::Mutex;
@@ -108,7 +108,7 @@ impl Proposer {
         };
         let time = (Arc::clone(&proposer.clock), Arc::clone(&proposer.time));
         let ended = term.ended.clone();
-        tokio::spawn(ended.run_until_cancelled_owned(pack(term, time, metrics, proposals)));
+        task::spawn(ended.run_until_cancelled_owned(pack(term, time, metrics, proposals)));
         proposer
     }
 

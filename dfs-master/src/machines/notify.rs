@@ -4,7 +4,10 @@
 //! repeats one only if it falls between the two steps.
 
 use crate::{leader::Leader, members::Member};
-use dfs_host::report::{Problem, kind, printable};
+use dfs_host::{
+    report::{Problem, kind, printable},
+    task,
+};
 use dfs_meta::command::MachinesChange;
 use dfs_proto::service::Alarm;
 use std::{
@@ -197,7 +200,7 @@ async fn run(
         .stdout(Stdio::null())
         .process_group(0);
     // The task reaps the program even if the leadership ends.
-    let ended = tokio::spawn(supervise(command, format!("{input}\n"))).await;
+    let ended = task::spawn(supervise(command, format!("{input}\n"))).await;
     let ended = ended.unwrap_or_else(|error| Err(io::Error::other(error)));
     ended.inspect_err(|error| tracing::warn!(kind, "{}: {error}", program.display()))
 }

@@ -5,6 +5,7 @@ use super::{
     state::Member,
 };
 use crate::{raft::ELECTION_TIMEOUT_MIN, space::Reserve};
+use dfs_host::task;
 use dfs_meta::identity;
 use dfs_proto::{
     error::FsError,
@@ -65,7 +66,7 @@ impl Member {
                 .retain(|address, _| wanted.contains(address));
             for address in wanted {
                 contacts.entry(address.clone()).or_insert_with(|| {
-                    AbortOnDropHandle::new(tokio::spawn(Arc::clone(self).keep_in_touch(address)))
+                    AbortOnDropHandle::new(task::spawn(Arc::clone(self).keep_in_touch(address)))
                 });
             }
             if self.host.group.is_shared() || !contacts.is_empty() {
@@ -117,7 +118,7 @@ impl Upkeep {
         {
             tracing::info!("the election timeout follows the disks' speed: {timeout:?}");
             let group = Arc::clone(group);
-            let reopening = tokio::spawn(async move { group.set_election_timeout(timeout).await });
+            let reopening = task::spawn(async move { group.set_election_timeout(timeout).await });
             reopening.await.map_err(unavailable)?.map_err(unavailable)?;
         } else {
             followed = self.follow(member, &states).await;

@@ -7,7 +7,7 @@ use super::{
     network::WireEntry,
     types::{Entry, decode, entry, entry_id, place, raft_vote, stored_vote},
 };
-use dfs_host::{disk, threads};
+use dfs_host::{disk, task, threads};
 use dfs_proto::{
     error::FsError,
     log::record::{Place, Vote},
@@ -175,7 +175,7 @@ impl Group {
         if *self.shared.vote.lock() != Some(envelope.vote) {
             return passing.await;
         }
-        tokio::spawn(passing.map(drop));
+        task::spawn(passing.map(drop));
         Ok(AppendReply::Success)
     }
 
@@ -262,7 +262,7 @@ impl Group {
         }
         // A cancelled call must not interrupt the installation.
         let group = Arc::clone(self);
-        let storing = tokio::spawn(async move { group.store(envelope.process, last, part).await });
+        let storing = task::spawn(async move { group.store(envelope.process, last, part).await });
         storing.await.map_err(later)??;
         Ok(envelope.vote)
     }

@@ -7,6 +7,7 @@ use crate::{
     sessions::{ReadLease, locks},
 };
 use bytes::Bytes;
+use dfs_host::task;
 use dfs_meta::{
     command::Act,
     namespace::{lookup, xattr},
@@ -203,7 +204,7 @@ impl Master for MasterService {
         let leader = self.leader;
         let gone = CancellationToken::new();
         let _until_this_ends = gone.clone().drop_guard();
-        let changing = tokio::spawn(async move { leader.change(ticket, change, gone).await });
+        let changing = task::spawn(async move { leader.change(ticket, change, gone).await });
         changing.await.map_err(unfinished)?
     }
 
@@ -214,7 +215,7 @@ impl Master for MasterService {
         changes: Vec<Deferred>,
     ) -> Result<Logged<Vec<Attr>>, FsError> {
         self.check(ticket.session).await?;
-        let applying = tokio::spawn(async move { self.leader.batch(ticket, changes).await });
+        let applying = task::spawn(async move { self.leader.batch(ticket, changes).await });
         applying.await.map_err(unfinished)?
     }
 
@@ -225,7 +226,7 @@ impl Master for MasterService {
         late: Late,
     ) -> Result<Option<SetAside>, FsError> {
         self.check(session).await?;
-        let delivering = tokio::spawn(async move { self.leader.late(session, late).await });
+        let delivering = task::spawn(async move { self.leader.late(session, late).await });
         delivering.await.map_err(unfinished)?
     }
 
@@ -236,7 +237,7 @@ impl Master for MasterService {
         request: Acquisition,
     ) -> Result<Logged<Vec<Acquired>>, FsError> {
         self.check(ticket.session).await?;
-        let acquiring = tokio::spawn(async move { self.leader.acquire(ticket, &request).await });
+        let acquiring = task::spawn(async move { self.leader.acquire(ticket, &request).await });
         acquiring.await.map_err(unfinished)?
     }
 
@@ -336,7 +337,7 @@ impl Master for MasterService {
         self.leader.sessions.check_lapse(session)?;
         // A separate task finishes the claim, even if the request is cancelled.
         let leader = self.leader.clone();
-        let claiming = tokio::spawn(async move { leader.sessions.claim(session, inode).await });
+        let claiming = task::spawn(async move { leader.sessions.claim(session, inode).await });
         let claimed = claiming.await.map_err(unfinished)??;
         let quota = self.leader.space.quota_of(inode)?;
         self.reveal(session, Ok(Logged { quota, ..claimed }))

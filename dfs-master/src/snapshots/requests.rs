@@ -1,7 +1,7 @@
 //! Admin requests that take, list and trim snapshots.
 
 use super::state::SnapshotState;
-use dfs_host::report::Problem;
+use dfs_host::{report::Problem, task};
 use dfs_meta::{
     command::{Act, HistoryChange},
     history::{
@@ -121,7 +121,7 @@ async fn forget(
     let lock = lock(&snapshots).await?;
     let owner = asker.limited().map(|user| user.uid);
     let is_limited = owner.is_some() || asker.root != InodeId::ROOT;
-    let work = tokio::spawn(async move {
+    let work = task::spawn(async move {
         let _lock = lock;
         snapshots.sessions.drain_patiently().await?;
         let (row, mut changed) = (snapshots.pins()?, BTreeSet::new());

@@ -4,7 +4,7 @@
 
 use super::{clone, requests::unavailable, state::SnapshotState};
 use crate::space::INODE_BYTES;
-use dfs_host::threads;
+use dfs_host::{task, threads};
 use dfs_meta::{
     command::{Act, HistoryChange},
     history::{
@@ -70,7 +70,7 @@ pub(crate) async fn request(
         && answer(snapshots, token)?.state == UndoState::Waiting
     {
         let own = Arc::clone(snapshots);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let _lock = held;
             // An earlier leader's undo comes first.
             finish(&own, None).await;

@@ -7,6 +7,7 @@ use crate::{
     store::{READ_BYTES_MAX, Store},
 };
 use bytes::Bytes;
+use dfs_host::task;
 use dfs_proto::{
     block::Piece,
     checksum::Crc32c,
@@ -139,7 +140,7 @@ impl Links {
     pub(super) fn offer(self: &Arc<Self>, built: Option<Built>) {
         *self.built.lock() = built.map(|built| (Arc::new(built), Instant::now() + BUILT_IDLE_MAX));
         let links = Arc::clone(self);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let offered = || {
                 links
                     .built

@@ -1,7 +1,7 @@
 //! The file `secured`, which keeps a minion's blocks closed after its identity is lost (T1).
 
 use crate::store::Store;
-use dfs_host::threads;
+use dfs_host::{task, threads};
 use std::io;
 
 const FILE: &str = "secured";
@@ -19,7 +19,7 @@ pub(crate) fn record(store: &Store) {
     let drives = store.drives().into_iter();
     for drive in drives.filter(|drive| drive.failed().is_none()) {
         // A stuck disk must not delay the heartbeats.
-        tokio::spawn(threads::blocking(move || {
+        task::spawn(threads::blocking(move || {
             let created = drive.disk.create(FILE);
             if let Err(error) = created.and_then(|_| drive.disk.sync_folder(""))
                 && error.kind() != io::ErrorKind::AlreadyExists

@@ -15,6 +15,7 @@ use crate::{
     pace::{Pace, Urgency},
     store::{Block, Store},
 };
+use dfs_host::task;
 use dfs_proto::{
     block::ReplicaState,
     error::BlockError,
@@ -121,25 +122,25 @@ impl Orders {
                 Task::Drop { .. } => drops.push(order),
                 Task::Compaction { .. } => {
                     let orders = Arc::clone(self);
-                    tokio::spawn(async move { orders.compaction(order).await });
+                    task::spawn(async move { orders.compaction(order).await });
                 }
                 Task::Encode(..) | Task::Verify(_) | Task::Describe => {
                     let orders = Arc::clone(self);
-                    tokio::spawn(async move { orders.convert(order).await });
+                    task::spawn(async move { orders.convert(order).await });
                 }
                 Task::Copy { .. } | Task::Rebuild { .. } => {
                     let orders = Arc::clone(self);
-                    tokio::spawn(async move { orders.copy(order).await });
+                    task::spawn(async move { orders.copy(order).await });
                 }
                 Task::Seal { .. } | Task::Measure | Task::Punch { .. } => {
                     let orders = Arc::clone(self);
-                    tokio::spawn(async move { orders.one(order).await });
+                    task::spawn(async move { orders.one(order).await });
                 }
             }
         }
         if !drops.is_empty() {
             let orders = Arc::clone(self);
-            tokio::spawn(async move { orders.drop_all(drops).await });
+            task::spawn(async move { orders.drop_all(drops).await });
         }
     }
 

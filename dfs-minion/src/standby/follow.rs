@@ -5,7 +5,7 @@
 
 use super::catalog::{Catalog, Taken};
 use crate::pace::{Pace, Urgency};
-use dfs_host::threads;
+use dfs_host::{task, threads};
 use dfs_proto::{
     error::FsError,
     id::{FilesystemId, MinionId},
@@ -107,7 +107,7 @@ impl Follower {
             if rests && verify_at <= Instant::now() {
                 let catalog = Arc::clone(&self.catalog);
                 // Verify in a separate task, so that log replication continues.
-                verifying = Some(tokio::spawn(async move {
+                verifying = Some(task::spawn(async move {
                     let _ = on(&catalog, Catalog::verify).await;
                 }));
                 verify_at = Instant::now() + period;

@@ -4,7 +4,7 @@
 //! its own queue. Jobs that continue accepted work (`resume`) are never rejected; each block has
 //! only a few of them.
 
-use dfs_host::threads;
+use dfs_host::{task, threads};
 use parking_lot::{Condvar, Mutex};
 use std::{
     collections::VecDeque,
@@ -125,7 +125,7 @@ fn simulate(shared: Arc<Shared>, job: Job) {
     let latency = threads::simulated().map_or(Duration::ZERO, |latency| latency());
     // Without a runtime, the simulated machine has crashed.
     if let Ok(runtime) = Handle::try_current() {
-        runtime.spawn(async move {
+        task::spawn_on(&runtime, async move {
             tokio::time::sleep(latency).await;
             job();
             shared.queue.lock().ended += 1;

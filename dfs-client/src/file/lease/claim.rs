@@ -6,6 +6,7 @@ use crate::{
     file::File,
     link::{Reply, Source, ask},
 };
+use dfs_host::task;
 use dfs_proto::session::space::Scope;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -103,7 +104,7 @@ impl File {
     pub(crate) fn claim_soon(self: &Arc<Self>) {
         let file = self.clone();
         let until = Instant::now() + self.core.settings.operation_timeout;
-        self.core.runtime.spawn(async move {
+        task::spawn_on(&self.core.runtime, async move {
             if let Err(error) = file.claim(until).await {
                 tracing::debug!(inode = %file.inode, "no write lease for locks: {error}");
             }

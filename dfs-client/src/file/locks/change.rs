@@ -6,6 +6,7 @@ use crate::{
     file::state::File,
     link::{Reply, Session, Source},
 };
+use dfs_host::task;
 use dfs_proto::{
     attr::Attr,
     change::{Change, Changed},
@@ -245,7 +246,7 @@ impl File {
 
     fn unlock_soon(self: &Arc<Self>, owner: u64) {
         let file = self.clone();
-        self.core.runtime.spawn(async move {
+        task::spawn_on(&self.core.runtime, async move {
             while let Err(error) = file.send_unlock(owner, ALL).await {
                 let over = file.check_lost().is_err() || file.is_between_sessions();
                 if over || !matches!(error, Error::TimedOut { .. }) {

@@ -1,6 +1,7 @@
 //! Lists a directory ahead of a program that stats its entries, or that creates many more.
 
 use crate::fs::Dfs;
+use dfs_host::task;
 use dfs_proto::{id::InodeId, view::Cookie};
 
 /// Listings in a row once two have helped. Together they fill a sixteenth of the cache.
@@ -36,7 +37,7 @@ impl Dfs {
             return;
         };
         let dfs = self.clone();
-        self.core.runtime.spawn(async move {
+        task::spawn_on(&self.core.runtime, async move {
             let (mut cached, mut next) = dfs.prefetch(directory, after).await;
             let has_helped = cached.contains(&missed);
             for _ in 1..LISTINGS_AHEAD {

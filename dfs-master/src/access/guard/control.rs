@@ -10,6 +10,7 @@ use crate::{
     standby::{Proof, stream},
     trust::capability,
 };
+use dfs_host::task;
 use dfs_proto::{
     error::FsError,
     service::{Control, ControlRequest, ControlResponse},
@@ -39,7 +40,7 @@ impl Serve for Guarded<ControlService> {
             Err(error) => return Ok(request.refuse(error)),
         };
         // A cancellation must neither free the slot early nor leave a new number without an owner.
-        let serving = tokio::spawn(async move {
+        let serving = task::spawn(async move {
             let _slot = slot;
             self.serve_as(identity, context, request).await
         });
