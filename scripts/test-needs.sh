@@ -46,7 +46,7 @@ install_runner() {
     fi
     if ! has_runner "$version"; then
         echo "building cargo-nextest $version"
-        CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --force --root "$folder" "cargo-nextest@$version"
+        CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --force --root "$folder" "cargo-nextest@$version"
     fi
     hash -r
 }

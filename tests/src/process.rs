@@ -29,7 +29,7 @@ pub fn binary(name: &str) -> PathBuf {
     let path = folder.join(name);
     assert!(
         path.exists(),
-        "{} is missing: `cargo build --workspace --bins` first, or run scripts/test",
+        "{} is missing: `cargo build --bins` first, or run scripts/test",
         path.display()
     );
     path
