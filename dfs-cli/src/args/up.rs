@@ -28,7 +28,7 @@ pub(crate) struct Up {
     pub(crate) copies: Option<u8>,
 
     /// Serve the status page and Prometheus metrics, without a login, at HOST:PORT or on a free
-    /// loopback port
+    /// loopback port, until `dfs down`
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) metrics: Option<Option<MetricsAddress>>,
 }

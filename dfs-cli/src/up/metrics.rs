@@ -9,6 +9,7 @@ use crate::{
 };
 use dfs_host::monitor::{MetricsAddress, noted_url};
 use std::{
+    fs,
     io::ErrorKind,
     net::{TcpListener, ToSocketAddrs},
     path::Path,
@@ -26,8 +27,32 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// The plan for `--metrics`. The option lasts until `dfs down`, so that a crash does not end the page.
+    pub(super) fn of(
+        cluster: &Cluster,
+        option: Option<&Option<MetricsAddress>>,
+    ) -> Result<Plan, Failure> {
+        let file = cluster.data.join("run/metrics");
+        let plan = match option {
+            Some(named) => Plan::new(cluster, named.as_ref())?,
+            None if cluster.is_started() => {
+                let saved = fs::read_to_string(&file).ok();
+                let page = saved.and_then(|line| line.trim().parse().ok());
+                return Ok(Plan {
+                    page,
+                    moves_page: false,
+                });
+            }
+            None => Plan::default(),
+        };
+        let line = plan.page.as_ref().map(|page| format!("{page}\n"));
+        let doing = format!("write {}", file.display());
+        fs::write(&file, line.unwrap_or_default()).map_err(machine(doing))?;
+        Ok(plan)
+    }
+
     /// Rejects an unusable address before a running master is stopped for it.
-    pub(super) fn new(cluster: &Cluster, named: Option<&MetricsAddress>) -> Result<Plan, Failure> {
+    fn new(cluster: &Cluster, named: Option<&MetricsAddress>) -> Result<Plan, Failure> {
         let url = cluster
             .master()
             .pid()

@@ -125,10 +125,7 @@ async fn start_daemons(
     args: &args::Up,
     has_new_settings: bool,
 ) -> Result<(), Failure> {
-    let plan = match &args.metrics {
-        Some(named) => metrics::Plan::new(cluster, named.as_ref())?,
-        None => metrics::Plan::default(),
-    };
+    let plan = metrics::Plan::of(cluster, args.metrics.as_ref())?;
     if plan.moves_page && cluster.runs() {
         eprintln!("dfs: running minions and mounts apply --metrics only after `dfs down`");
     }

@@ -136,6 +136,8 @@ mod as_root {
             dfs down; dfs up --metrics 127.0.0.1:8000 > hints; grep -F http://127.0.0.1:8000/ hints
             test $(grep -c '/metrics (' hints) = 3
             test $(ss -Htln | wc -l) = 3; grep text dfs/file
+            crash "$DATA"/run/master.pid
+            dfs up | grep -F http://127.0.0.1:8000/; test $(ss -Htln | wc -l) = 3
             dfs down; test -z "$(dfs up | grep http)"; test -z "$(ss -Htln)"
             dfs down --wipe; test ! -e "$DATA""#;
         on_a_machine(&binary("dfs"), NOBODY, script);
