@@ -205,7 +205,7 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "List the changes since nine o'clock.",
     ),
     (
-        "dfs clone data ../try/data",
+        "dfs clone data data-copy",
         "Copy a tree without copying its data.",
     ),
     (
@@ -274,8 +274,8 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "For zsh; load the file from ~/.zshrc, after compinit.",
     ),
     (
-        "dfs completions fish > ~/.config/fish/completions/dfs.fish",
-        "For fish.",
+        "dfs completions fish > ~/.dfs.fish",
+        "For fish; load the file from ~/.config/fish/config.fish.",
     ),
     ("dfs up --metrics", "Also serve the status page."),
     (

@@ -3,15 +3,31 @@
 use super::{Line, help, synonyms};
 use clap::{
     Command, CommandFactory, Error, FromArgMatches,
-    error::{ContextKind, ContextValue},
+    error::{ContextKind, ContextValue, ErrorKind},
 };
-use std::ffi::OsString;
+use std::{ffi::OsString, path::Path};
 
 /// A bare group runs the first of these subcommands that it has. None of them changes anything.
 const DEFAULTS: [&str; 3] = ["list", "show", "status"];
 
 const RESTORE_HINT: &str =
     "`dfs undo PATH` brings back removed files; `dfs restore` recreates a master from its backup";
+
+/// These commands take a path or nothing where others have `list`. Each has the hint for that word.
+const WITHOUT_LIST: [(&str, &str); 3] = [
+    (
+        "backup",
+        "`dfs offsite list` lists the backups of files; write ./NAME to create a file of this name",
+    ),
+    ("conflicts", "`dfs conflicts` lists by itself"),
+    ("mounts", "`dfs mounts` lists by itself"),
+];
+
+/// The options whose value is a time.
+const TIME_OPTIONS: [&str; 4] = ["--at", "--since", "--from", "--to"];
+
+/// A suggestion by spelling is at most this many edits away, unless it completes the word.
+const TYPOS_MAX: usize = 2;
 
 impl Line {
     /// Parses this process's arguments. Exits after printing the help or a mistake.
@@ -21,13 +37,18 @@ impl Line {
 }
 
 /// Parses words that begin with the program's name. A request for help is an error too.
-pub(super) fn parse(mut words: Vec<OsString>) -> Result<Line, Error> {
+pub(super) fn parse(words: Vec<OsString>) -> Result<Line, Error> {
+    let mut words = join_times(words);
+    let at = command_position(&words);
+    reject_listing(words.get(at..).unwrap_or_default())?;
     let mut error = match strictly(&words) {
         Err(error) if error.use_stderr() => error,
         parsed => return parsed,
     };
-    let (dfs, at) = (Line::command(), command_position(&words));
-    let command = words.get(at).and_then(|word| dfs.find_subcommand(word));
+    let dfs = Line::command();
+    let is_help = words.get(at).is_some_and(|word| word == "help");
+    let command = words.get(at + usize::from(is_help));
+    let command = command.and_then(|word| dfs.find_subcommand(word));
     let rest = words.get(at + 1..).unwrap_or_default();
     if let Some(default) = command.and_then(|group| default_of(group, rest)) {
         words.insert(at + 1, default.into());
@@ -48,7 +69,70 @@ pub(super) fn parse(mut words: Vec<OsString>) -> Result<Line, Error> {
             ContextValue::StyledStrs(vec![hint.into()]),
         );
     }
+    keep_only_typos(&mut error);
     Err(error)
+}
+
+/// Joins a date and its time of day, which the shell splits if a printed time is pasted without quotes.
+fn join_times(words: Vec<OsString>) -> Vec<OsString> {
+    let is_date = |word: &str| chrono::NaiveDate::parse_from_str(word, "%F").is_ok();
+    let is_clock = |word: &str| chrono::NaiveTime::parse_and_remainder(word, "%H:%M").is_ok();
+    let mut joined = Vec::<OsString>::new();
+    for word in words {
+        let mut previous = joined
+            .iter()
+            .rev()
+            .map(|one| one.to_str().unwrap_or_default());
+        let (last, option) = (previous.next().unwrap_or_default(), previous.next());
+        let (option, value) = last
+            .split_once('=')
+            .unwrap_or((option.unwrap_or_default(), last));
+        let is_rest =
+            TIME_OPTIONS.contains(&option) && is_date(value) && word.to_str().is_some_and(is_clock);
+        match joined.last_mut().filter(|_| is_rest) {
+            Some(date) => date.extend([" ".as_ref(), word.as_os_str()]),
+            None => joined.push(word),
+        }
+    }
+    joined
+}
+
+/// Rejects `dfs backup list` and its like, which would take the word for a path.
+fn reject_listing(words: &[OsString]) -> Result<(), Error> {
+    let [command, word, ..] = words else {
+        return Ok(());
+    };
+    let is_listing = ["list", "ls", "show", "status"]
+        .iter()
+        .any(|one| word == one);
+    match WITHOUT_LIST.iter().find(|(name, _)| command == name) {
+        Some((name, hint)) if is_listing && !Path::new(word).exists() => {
+            let text = format!(
+                "`dfs {name}` has no subcommand {}\n\n  tip: {hint}\n",
+                word.display()
+            );
+            Err(Error::raw(ErrorKind::InvalidSubcommand, text))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Drops the suggestions that only look alike, such as `revoke` for `reset`.
+fn keep_only_typos(error: &mut Error) {
+    let suggested = error.remove(ContextKind::SuggestedSubcommand);
+    if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
+        && let Some(ContextValue::Strings(mut names)) = suggested
+    {
+        names.retain(|name| {
+            name.starts_with(word) || strsim::damerau_levenshtein(name, word) <= TYPOS_MAX
+        });
+        if !names.is_empty() {
+            error.insert(
+                ContextKind::SuggestedSubcommand,
+                ContextValue::Strings(names),
+            );
+        }
+    }
 }
 
 fn strictly(words: &[OsString]) -> Result<Line, Error> {
@@ -107,10 +191,28 @@ mod tests {
     }
 
     #[test]
+    fn a_pasted_time_needs_no_quotes() {
+        for line in [
+            "dfs undo a --at 2026-12-31 13:54:08",
+            "dfs undo --at=2026-12-31 13:54:08 a",
+        ] {
+            let parsed = format!("{:?}", typed(line).unwrap());
+            assert!(parsed.contains("\"2026-12-31 13:54:08\""), "{parsed}");
+        }
+        assert!(typed("dfs clone a --at 2026-12-31 13:54:08").is_err());
+        assert!(typed("dfs clone a --at 2026-12-31 b").is_ok());
+    }
+
+    #[test]
     fn a_word_of_another_tool_fails_with_a_hint() {
         for (line, hint) in [
             ("dfs stop", "`dfs down`"),
             ("dfs help stop", "`dfs down`"),
+            ("dfs help snapshot rm", "`dfs snapshot remove`"),
+            ("dfs backup list", "`dfs offsite list`"),
+            ("dfs conflicts ls", "`dfs conflicts`"),
+            ("dfs minion stop 1", "systemctl"),
+            ("dfs reset", "'reset'"),
             ("dfs --identity=none start", "`dfs up`"),
             ("dfs version", "`dfs --version`"),
             ("dfs fsck -y", "`dfs check`"),
