@@ -17,8 +17,9 @@ fn unreachable(why: &str, asked: &str) -> String {
     match why.starts_with(NO_LEADER) {
         _ if why.contains(ALARM) => why.to_owned(),
         true => format!(
-            "{why}\nStart the silent masters, or repair their network. If they are lost for good: \
-             dfs-master recover --help"
+            "{why}\nStart the silent masters with {}, or repair their network.\n\
+             If they are lost for good: dfs-master recover --help",
+            dfs_host::report::advice::start("master")
         ),
         false => format!(
             "no master answers: {why}\nasked because {asked}; check that dfs-master runs there \

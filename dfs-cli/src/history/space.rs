@@ -104,7 +104,7 @@ impl Summary {
                 show_bytes(self.named.bytes),
             );
             lines += &format!(
-                "named     {number} with {bytes} of those contents, which never give way\n"
+                "named     {number} with {bytes} of those contents, which are never freed for writes\n"
             );
         }
         lines.extend(self.offsite.iter().map(offsite_line));

@@ -220,7 +220,8 @@ impl<'a> Facts<'a> {
         if !self.full.is_empty() {
             let which = self.full.join(", ");
             said.push(format!(
-                "it cannot grow (EDQUOT): quota reached for {which}"
+                "it cannot grow (EDQUOT): quota reached for {which}; delete something, or raise it \
+                 with `dfs quota set`"
             ));
         }
         said
@@ -338,7 +339,9 @@ mod tests {
         });
         assert_eq!(
             facts.sentences(true),
-            ["it cannot grow (EDQUOT): quota reached for bytes of /home/ann"]
+            [
+                "it cannot grow (EDQUOT): quota reached for bytes of /home/ann; delete something, or raise it with `dfs quota set`"
+            ]
         );
     }
 }

@@ -6,14 +6,19 @@
 /// Completes "add minions with ...".
 pub const INVITE: &str = "`sudo dfs invite` (or a higher --minions for `dfs up`)";
 
+/// Follows a remedy that adds a machine with a master.
+pub const MORE_MASTERS: &str = "In a cluster of `dfs up`, pass a higher --masters instead.";
+
 /// Completes "start it with ...".
 pub fn start(daemon: &str) -> String {
-    format!("`sudo systemctl start dfs-{daemon}` (or repeat `dfs up`)")
+    format!("`sudo systemctl start dfs-{daemon}` (or repeat `dfs up` with its earlier arguments)")
 }
 
 /// Completes "restart it with ...".
 pub fn restart(daemon: &str) -> String {
-    format!("`sudo systemctl restart dfs-{daemon}` (or run `dfs down` and repeat `dfs up`)")
+    format!(
+        "`sudo systemctl restart dfs-{daemon}` (or run `dfs down` and repeat `dfs up` with its earlier arguments)"
+    )
 }
 
 /// Completes "see ...".

@@ -133,7 +133,7 @@ problems! {
     ).clause(format!("{answering} of {voters} masters answer: {silent}; {margin}"));
     TwoVoters TWO_VOTERS "two_voters" {} => say(
         "Two masters vote, so the loss of either stops the file system.",
-        "Run `sudo dfs invite all`, and paste that line on a third machine.",
+        format!("Run `sudo dfs invite all`, and paste that line on a third machine. {}", advice::MORE_MASTERS),
     );
     SpareUnreachable SPARE_UNREACHABLE "spare_unreachable" { name: String, address: String } => say(
         format!("The new master {name} cannot be reached at {address}."),
@@ -373,7 +373,7 @@ problems! {
         ),
         _ => say(format!("New blocks get {possible} copies instead of {wanted}."), match (draining, minions) {
             (Some(minion), _) => format!("Add minions, or end a drain with `sudo dfs minion undrain {minion}`."),
-            (None, 2) => "Add a third machine: run `sudo dfs invite all`, and paste that line there.".to_owned(),
+            (None, 2) => "Add a third machine: run `sudo dfs invite all`, and paste that line there. In a cluster of `dfs up`, pass a higher --minions instead.".to_owned(),
             (None, _) => format!("Add minions with {INVITE}."),
         }),
     };

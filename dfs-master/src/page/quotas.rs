@@ -86,6 +86,9 @@ fn table(shown: &Quotas, total: u64) -> Markup {
         p.legend { span {
             @if total > shown.len() as u64 { "These are the fullest " (shown.len()) " of " (count(total, "quota")) ". " }
             code { "dfs quota list" } " shows all quotas with their paths."
+            @if shown.iter().any(|(_, row)| fill(row) >= 1.0) {
+                " A full quota rejects writes: delete files, or raise it with " code { "dfs quota set" } "."
+            }
         } }
     }
 }
@@ -128,7 +131,12 @@ mod tests {
         assert_eq!(Vec::from_iter(order), Vec::from_iter(expected));
         let section = quotas(read).into_string();
         assert_eq!(section.matches(">full<").count(), 2, "{section}");
-        for part in ["fullest 10 of 2,499 quotas", ">5 of 5<", ">24 % used<"] {
+        for part in [
+            "fullest 10 of 2,499 quotas",
+            ">5 of 5<",
+            ">24 % used<",
+            "dfs quota set",
+        ] {
             assert!(section.contains(part), "{part} in {section}");
         }
     }

@@ -44,11 +44,12 @@ impl Sample {
 
     fn parse(line: &str) -> Option<Sample> {
         let mut numbers = line.split(' ').map(|word| word.parse().ok());
-        Some(Sample {
+        let sample = Sample {
             at_unix_s: numbers.next()??,
             used_bytes: numbers.next()??,
             total_bytes: numbers.next()??,
-        })
+        };
+        (sample.used_bytes <= sample.total_bytes).then_some(sample)
     }
 }
 
@@ -152,6 +153,7 @@ mod tests {
         file.write_at(&[b"\xff"], 0).unwrap();
         record.0.pop_first();
         assert_eq!(UsedSpace::load(&*disk).unwrap(), record);
+        assert_eq!(Sample::parse("3600 18446744073709551615 0"), None);
     }
 
     #[test]

@@ -39,7 +39,7 @@ function reportSilence() {
   stale.textContent ||=
     `The master does not answer. This page shows the state of ${taken.textContent}. ` +
     "Check that the master runs and is reachable. " +
-    'Start it with "sudo systemctl start dfs-master", or repeat "dfs up --metrics".';
+    'Start it with "sudo systemctl start dfs-master", or repeat "dfs up" with its earlier arguments.';
 }
 
 async function poll() {
