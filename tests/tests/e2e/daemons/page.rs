@@ -107,7 +107,7 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
         &[
             "<h1>weakened: ",
             &alarm,
-            "<code>sudo systemctl start dfs-minion</code> (or repeat <code>dfs up</code>)",
+            "<code>sudo systemctl start dfs-minion</code> (or repeat <code>dfs up</code> with",
             "2 copies left",
         ],
     );
