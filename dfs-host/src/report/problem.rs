@@ -302,8 +302,8 @@ problems! {
     MinionUnreachable MINION_UNREACHABLE "minion_unreachable" { minion: MinionId, host: String, from: String, why: String, is_local: bool } => say(
         format!("Minion {minion} on {host} is unreachable from {from}: {why}."),
         match is_local {
-            true => "Start the minion with `sudo systemctl start dfs-minion`; `dfs up` does that for a cluster of its own.",
-            false => "Check with `sudo ss -ltnp` there that the minion listens. Then check its `listen` and `advertise`, and the firewall.",
+            true => format!("Start the minion with {}.", advice::start("minion")),
+            false => "Check with `sudo ss -ltnp` there that the minion listens. Then check its `listen` and `advertise`, and the firewall.".to_owned(),
         },
     ).about(minion);
     ScrubLate SCRUB_LATE "scrub_late" { minion: MinionId, host: String, days: u64 } => say(

@@ -70,7 +70,7 @@ mod as_root {
         let script = r#"dfs up --minions 2; seq 100000 > dfs/numbers; sync dfs/numbers
             dfs up --minions 3
             dfs up --minions 2 2>&1 | grep 'dfs minion drain'
-            crash "$DATA/run/minion-1.pid"; dfs status | grep '`dfs up` does that'
+            crash "$DATA/run/minion-1.pid"; dfs status | grep 'repeat `dfs up` with its earlier arguments'
             dfs up; cd dfs; dfs init --advertise 127.0.0.1 | grep 'open on other addresses too'"#;
         on_a_machine(&binary("dfs"), ROOT, script);
     }
