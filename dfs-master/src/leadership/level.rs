@@ -17,6 +17,8 @@ pub(crate) const UPKEEP_LEVEL: u32 = 6;
 pub(crate) const COLD_LEVEL: u32 = 6;
 /// The first level in which a session loses the locks of single files.
 pub(crate) const LOST_LOCKS_LEVEL: u32 = 7;
+/// The first level with bounded commands, and with the index of changes.
+pub(crate) const SIZE_LEVEL: u32 = 8;
 
 impl Leadership {
     /// Fails while a master that answers has a lower level.

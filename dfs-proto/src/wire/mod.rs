@@ -38,7 +38,7 @@ pub use dial_error::DialError;
 pub use handshake::{
     ACQUIRE_REVISION, COLD_REVISION, GROUP_REVISION, Greeting, LATE_REVISION, LOST_LOCKS_REVISION,
     MACHINES_REVISION, PAST_REVISION, PROTOCOL_VERSION, RELAY_REVISION, SHARING_REVISION,
-    ServiceKind, UPKEEP_REVISION, Welcome,
+    SIZE_REVISION, ServiceKind, UPKEEP_REVISION, Welcome,
 };
 pub use keyring::Keyring;
 pub use peers::{
