@@ -24,7 +24,7 @@ use crate::{
             ChaptersRow, EpochsRow, FilesystemRow, InodeRow, KeyNumberRow, MinionRow, NumbersRow,
             RecoveredRow, ReservedInodesRow,
         },
-        txn::{Direction, Rows, Tables, Txn},
+        txn::{Direction, Draft, Drafted, Rows, Tables, Txn},
     },
 };
 use crate::{cold, machines};
@@ -45,7 +45,7 @@ use std::ops::ControlFlow;
 #[derive(Debug)]
 pub struct Machine {
     pub(crate) tables: Tables,
-    /// The damage that stopped the machine. The last entry is partly applied and must not persist.
+    /// The damage that stopped the machine.
     stopped: Option<Damage>,
 }
 
@@ -72,6 +72,17 @@ impl Machine {
     /// Entries must arrive in log order. Blank and membership entries have no commands. On damage
     /// the master must stop, because its replies would be unreliable.
     pub fn apply(&mut self, at: Position, commands: &[Command]) -> Result<Vec<Outcome>, Damage> {
+        self.publish(self.reader().prepare(at, commands))
+    }
+
+    /// Like [`Machine::apply`], for an entry that was prepared after the previous one was applied.
+    /// This reads no stored row.
+    pub fn publish(&mut self, prepared: Prepared) -> Result<Vec<Outcome>, Damage> {
+        let Prepared {
+            at,
+            outcomes,
+            drafted,
+        } = prepared;
         self.ensure_running()?;
         let applied = self.tables.index();
         if at.index <= applied {
@@ -82,73 +93,17 @@ impl Machine {
             )));
         }
         self.tables.checkpoint_if_large();
-        let outcomes = commands
-            .iter()
-            .map(|command| self.apply_one(at.index, command))
-            .collect::<Result<Vec<Outcome>, FsError>>();
         let outcomes = outcomes.map_err(|damage| {
             let damage = Damage::Content(damage.to_string());
             self.stopped = Some(damage.clone());
             damage
         })?;
-        self.tables.advance(at);
+        self.tables.publish(drafted, at);
         Ok(outcomes)
     }
 
     fn ensure_running(&self) -> Result<(), Damage> {
         self.stopped.clone().map_or(Ok(()), Err)
-    }
-
-    /// Applies one command and fails only on damage. A refusal is an outcome, even for inconsistent
-    /// rows: every master and every replay refuses alike.
-    fn apply_one(&self, index: u64, command: &Command) -> Result<Outcome, FsError> {
-        let now = command.now;
-        self.tables.transact(|txn| {
-            txn.set_time(now);
-            let outcome = match &command.act {
-                Act::Change {
-                    ticket,
-                    change,
-                    grant,
-                } => {
-                    let ends = *change == Change::EndSession;
-                    return once(txn, *ticket, index, ends, |txn| {
-                        lapse::admit(txn, *ticket, change)?;
-                        operate(txn, now, ticket.session, change, grant)
-                    });
-                }
-                Act::Batch(ticket, changes) => {
-                    return once(txn, *ticket, index, false, |txn| {
-                        lapse::check(txn, *ticket)?;
-                        batch::apply(txn, now, ticket.session, changes)
-                    });
-                }
-                Act::Hold(ticket, intent, inodes) => {
-                    return once(txn, *ticket, index, false, |txn| {
-                        lapse::check(txn, *ticket)?;
-                        open::hold_all(txn, ticket.session, *intent, inodes).map(Changed::Held)
-                    });
-                }
-                &Act::BeginChapter { after, process } => chapter(
-                    txn,
-                    Chapter {
-                        start: index,
-                        after,
-                        process,
-                        began: now,
-                    },
-                ),
-                other => act(txn, now, other),
-            };
-            match outcome {
-                Ok(outcome) => Ok(outcome),
-                Err(damage @ FsError::Damaged(_)) => Err(damage),
-                Err(refused) => {
-                    txn.forget();
-                    Ok(Outcome::Refused(refused))
-                }
-            }
-        })
     }
 
     /// Starts a background checkpoint. Returns `false` if one is running or nothing changed.
@@ -196,6 +151,90 @@ impl Drop for Machine {
     fn drop(&mut self) {
         self.tables.settle();
     }
+}
+
+/// The effects of a log entry, which no reader sees yet.
+pub struct Prepared {
+    at: Position,
+    outcomes: Result<Vec<Outcome>, FsError>,
+    drafted: Drafted,
+}
+
+impl Reader {
+    /// Computes the effects of the next log entry, for [`Machine::publish`].
+    pub fn prepare(&self, at: Position, commands: &[Command]) -> Prepared {
+        let mut draft = self.tables.draft();
+        let outcomes = commands
+            .iter()
+            .map(|one| apply_one(&mut draft, at.index, one));
+        Prepared {
+            outcomes: outcomes.collect(),
+            drafted: draft.finish(),
+            at,
+        }
+    }
+
+    /// Runs commands without effect, which brings their rows into memory. Returns the number of rows
+    /// that they would change.
+    pub fn rehearse(&self, commands: &[Command]) -> Result<usize, FsError> {
+        let mut draft = self.tables.draft();
+        for command in commands {
+            apply_one(&mut draft, self.applied() + 1, command)?;
+        }
+        Ok(draft.read_targets()?)
+    }
+}
+
+/// Applies one command and fails only on damage. A refusal is an outcome, even for inconsistent
+/// rows: every master and every replay refuses alike.
+fn apply_one(draft: &mut Draft, index: u64, command: &Command) -> Result<Outcome, FsError> {
+    let now = command.now;
+    draft.transact(|txn| {
+        txn.set_time(now);
+        let outcome = match &command.act {
+            Act::Change {
+                ticket,
+                change,
+                grant,
+            } => {
+                let ends = *change == Change::EndSession;
+                return once(txn, *ticket, index, ends, |txn| {
+                    lapse::admit(txn, *ticket, change)?;
+                    operate(txn, now, ticket.session, change, grant)
+                });
+            }
+            Act::Batch(ticket, changes) => {
+                return once(txn, *ticket, index, false, |txn| {
+                    lapse::check(txn, *ticket)?;
+                    batch::apply(txn, now, ticket.session, changes)
+                });
+            }
+            Act::Hold(ticket, intent, inodes) => {
+                return once(txn, *ticket, index, false, |txn| {
+                    lapse::check(txn, *ticket)?;
+                    open::hold_all(txn, ticket.session, *intent, inodes).map(Changed::Held)
+                });
+            }
+            &Act::BeginChapter { after, process } => chapter(
+                txn,
+                Chapter {
+                    start: index,
+                    after,
+                    process,
+                    began: now,
+                },
+            ),
+            other => act(txn, now, other),
+        };
+        match outcome {
+            Ok(outcome) => Ok(outcome),
+            Err(damage @ FsError::Damaged(_)) => Err(damage),
+            Err(refused) => {
+                txn.forget();
+                Ok(Outcome::Refused(refused))
+            }
+        }
+    })
 }
 
 /// Applies a session's change at most once, and stores the result in the reply cache.

@@ -1,7 +1,6 @@
 //! Read-only queries on the applied metadata, from any thread and without the log.
 //!
-//! Each call sees the tables between two commands. It blocks the applier while it runs, so calls
-//! are short and long results are paged.
+//! Each call sees the tables between two log entries, and may wait for the disk.
 
 pub use crate::tables::rows::{
     BlockRow, BlockState, KeyNumberRow, MinionRow, QuotaRow, RecoveredRow as Recovered,
@@ -48,16 +47,13 @@ use std::{
     ops::ControlFlow,
 };
 
-/// Directory entries read under one view of the tables.
-const ENTRIES_AT_ONCE: usize = 256;
-
 /// Names scanned between two checks for cancellation.
 const NAMES_AT_ONCE: usize = 1024;
 
 /// A handle to the tables; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Reader {
-    tables: Tables,
+    pub(crate) tables: Tables,
 }
 
 impl Reader {
@@ -68,16 +64,16 @@ impl Reader {
 
     fn logged<T>(
         &self,
-        read: impl FnOnce(&TablesView<'_>) -> Result<T, FsError>,
+        read: impl FnOnce(&TablesView) -> Result<T, FsError>,
     ) -> Result<Logged<T>, FsError> {
         self.lent(read, |_| false)
     }
 
-    /// Runs `read`, then lets `lend` decide whether the result is leased. Nothing is applied in
-    /// between, so any change unknown to `lend` will find the new holder.
+    /// Runs `read`, then lets `lend` decide whether the result is leased. On the applier's thread
+    /// nothing is applied in between, so any change unknown to `lend` will find the new holder.
     pub fn lent<T>(
         &self,
-        read: impl FnOnce(&TablesView<'_>) -> Result<T, FsError>,
+        read: impl FnOnce(&TablesView) -> Result<T, FsError>,
         lend: impl FnOnce(&T) -> bool,
     ) -> Result<Logged<T>, FsError> {
         let view = self.tables.view();
@@ -93,8 +89,8 @@ impl Reader {
         })
     }
 
-    /// Returns a view of the current tables. It blocks the applier, so drop it soon.
-    pub fn view_tables(&self) -> TablesView<'_> {
+    /// Returns a view of the current tables. The file grows while it is held.
+    pub fn view_tables(&self) -> TablesView {
         self.tables.view()
     }
 
@@ -116,6 +112,11 @@ impl Reader {
     /// Everything as of the last checkpoint, as an engine-neutral stream of rows.
     pub fn image(&self) -> Result<Image, FsError> {
         Ok(self.tables.image()?)
+    }
+
+    /// Whether the overlay is due for a checkpoint.
+    pub fn is_large(&self) -> bool {
+        self.tables.is_large()
     }
 
     /// Whether the overlay has grown so large that changes must wait for the running checkpoint.
@@ -213,39 +214,10 @@ impl Reader {
         lend: impl Fn(&Listing) -> bool,
     ) -> Result<Logged<Listing>, FsError> {
         let limit = usize::try_from(limit.max(1)).expect("32 bits");
-        let mut entries = Vec::new();
-        let mut leased = true;
-        let (mut first, mut next) = (None, None);
-        loop {
-            let after = entries
-                .last()
-                .map_or(after, |last: &dfs_proto::view::Entry| last.cookie);
-            let most = ENTRIES_AT_ONCE.min(limit - entries.len());
-            let part = self.lent(
-                |view| readdir::readdir(view, inode, after, most, attrs),
-                &lend,
-            )?;
-            // The listing has its first part's index, and is leased only if all parts share that
-            // index.
-            let index = *first.get_or_insert(part.index);
-            let next = *next.get_or_insert(part.answer.next);
-            leased &= part.leased && part.index == index;
-            entries.extend(part.answer.entries);
-            let complete = part.answer.complete;
-            if complete || entries.len() >= limit {
-                return Ok(Logged {
-                    index,
-                    leased,
-                    writes: None,
-                    quota: None,
-                    answer: Listing {
-                        entries,
-                        complete,
-                        next,
-                    },
-                });
-            }
-        }
+        self.lent(
+            |view| readdir::readdir(view, inode, after, limit, attrs),
+            lend,
+        )
     }
 
     /// The target of a symbolic link.

@@ -60,16 +60,6 @@ impl Graph {
         self.edges.keys().map(String::as_str)
     }
 
-    /// Removes an edge. Returns false if it does not exist.
-    pub(crate) fn remove_import(&mut self, file: &str, import: &str) -> bool {
-        let imports = self.edges.get_mut(file);
-        let before = imports.as_ref().map_or(0, |imports| imports.len());
-        imports.is_some_and(|imports| {
-            imports.retain(|(_, other)| other != import);
-            imports.len() < before
-        })
-    }
-
     /// Returns a file's imports with their line numbers.
     pub(crate) fn imports(&self, file: &str) -> impl Iterator<Item = (usize, &str)> {
         self.edges[file]

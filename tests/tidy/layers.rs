@@ -336,23 +336,12 @@ fn every_file_has_a_layer_and_imports_downwards() {
     none(findings);
 }
 
-/// Known cyclic imports, to be removed: crate, file, import. The list may only shrink.
-const KNOWN_CYCLES: &[(&str, &str, &str)] =
-    &[("dfs-meta", "tables/txn/transaction", "tables/txn/store")];
-
 #[test]
 fn no_cycle_of_imports() {
     let sources = sources();
     let mut findings = Vec::new();
     for name in CRATES {
-        let mut graph = Graph::of(name, &sources);
-        for (_, file, import) in KNOWN_CYCLES.iter().filter(|(owner, _, _)| *owner == name) {
-            if !graph.remove_import(file, import) {
-                findings.push(format!(
-                    "{name}: {file} no longer imports {import}: update KNOWN_CYCLES"
-                ));
-            }
-        }
+        let graph = Graph::of(name, &sources);
         if let Some(cycle) = cycle(&graph) {
             findings.push(format!(
                 "{name}: import cycle: {}: usually a small item (an id, an error, a constant) \

@@ -24,7 +24,7 @@ impl MasterService {
     pub(super) async fn read<T, Inodes: IntoIterator<Item = InodeId>>(
         &self,
         session: SessionId,
-        read: impl Fn(&TablesView<'_>) -> Result<T, FsError>,
+        read: impl Fn(&TablesView) -> Result<T, FsError>,
         of: impl Fn(&T) -> Inodes,
     ) -> Result<Logged<T>, FsError> {
         self.check(session).await?;

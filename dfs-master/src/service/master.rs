@@ -251,7 +251,7 @@ impl Master for MasterService {
         self.leader.require_level(MACHINES_LEVEL)?;
         let open = self.leader.reader.opens(session, after, HOLDINGS_MAX)?;
         let roster = self.leader.minions.roster_entries();
-        let read = |view: &TablesView<'_>| {
+        let read = |view: &TablesView| {
             let attrs = open.iter().map(|inode| lookup::getattr(view, *inode));
             let attrs = attrs.filter(|attr| !matches!(attr, Err(FsError::Stale(_))));
             Ok(Holdings {
@@ -270,7 +270,7 @@ impl Master for MasterService {
         parent: InodeId,
         name: Name,
     ) -> Result<Logged<Option<Attr>>, FsError> {
-        let read = |view: &TablesView<'_>| match lookup::lookup(view, parent, &name) {
+        let read = |view: &TablesView| match lookup::lookup(view, parent, &name) {
             Ok(attr) => Ok(Some(attr)),
             Err(FsError::NotFound) => Ok(None),
             Err(error) => Err(error),
@@ -319,7 +319,7 @@ impl Master for MasterService {
         heard: u64,
     ) -> Result<Logged<View>, FsError> {
         self.check(session).await?;
-        let view = |view: &TablesView<'_>| lookup::view_part(view, inode, part);
+        let view = |view: &TablesView| lookup::view_part(view, inode, part);
         let read = self
             .leader
             .sessions
@@ -385,7 +385,7 @@ impl Master for MasterService {
     ) -> Result<Logged<Vec<(BlockId, u32)>>, FsError> {
         let policy = self.leader.reader.policy(inode)?;
         let least = usize::try_from(self.leader.minions.copies(policy).least).unwrap_or(usize::MAX);
-        let read = |view: &TablesView<'_>| lookup::unsynced(view, inode, &reported, least);
+        let read = |view: &TablesView| lookup::unsynced(view, inode, &reported, least);
         self.read(session, read, |_| []).await
     }
 

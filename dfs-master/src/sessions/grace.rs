@@ -49,7 +49,7 @@ impl Unconfirmed {
     /// Whether any of the sessions may have written to one of these inodes.
     pub(super) fn may_have_written(
         &self,
-        view: &TablesView<'_>,
+        view: &TablesView,
         inodes: impl IntoIterator<Item = InodeId>,
     ) -> Result<bool, Damage> {
         if self.sessions.is_empty() {

@@ -64,7 +64,7 @@ impl Sessions {
         &self,
         session: SessionId,
         heard: Option<u64>,
-        read: impl Fn(&TablesView<'_>) -> Result<T, FsError>,
+        read: impl Fn(&TablesView) -> Result<T, FsError>,
         of: impl Fn(&T) -> Inodes,
     ) -> Result<Logged<T>, FsError> {
         let until = Instant::now() + CHANGES_WAIT;
@@ -85,7 +85,7 @@ impl Sessions {
                 false => unconfirmed.uncommitted(self),
             };
             let mut lease = ReadLease::Denied;
-            let read = |view: &TablesView<'_>| {
+            let read = |view: &TablesView| {
                 let answer = read(view)?;
                 let waits = unconfirmed.may_have_written(view, of(&answer))?;
                 Ok((answer, waits))

@@ -91,7 +91,7 @@ impl Leader {
             bytes: CONTENT_BYTES_MAX,
             entries: LISTED_PER_INODE * u64::from(request.most.min(ACQUIRED_MAX)),
         };
-        let describe = |view: &View<'_>| {
+        let describe = |view: &View| {
             chosen
                 .into_iter()
                 .filter_map(|one| reply.item(view, one).transpose())
@@ -205,7 +205,7 @@ struct Reply<'a> {
 
 impl Reply<'_> {
     /// Describes and leases one inode. The view keeps its rows from changing meanwhile.
-    fn item(&mut self, view: &View<'_>, chosen: Chosen) -> Result<Option<Acquired>, FsError> {
+    fn item(&mut self, view: &View, chosen: Chosen) -> Result<Option<Acquired>, FsError> {
         let (session, inode, now) = (self.session, chosen.inode, self.leader.now());
         let Some(row) = walk::permitted(view, self.request, inode)? else {
             return Ok(None);
@@ -243,12 +243,7 @@ impl Reply<'_> {
         Ok(Some(item))
     }
 
-    fn fill(
-        &mut self,
-        view: &View<'_>,
-        row: &InodeRow,
-        item: &mut Acquired,
-    ) -> Result<(), FsError> {
+    fn fill(&mut self, view: &View, row: &InodeRow, item: &mut Acquired) -> Result<(), FsError> {
         let inode = item.attr.inode;
         if row.is_directory() && row.size <= self.entries {
             self.entries -= row.size;

@@ -67,7 +67,7 @@ pub(super) fn content_bytes(row: &InodeRow) -> Option<u64> {
 
 /// Loads an inode, if the client has all rights to it (T5).
 pub(super) fn permitted(
-    view: &View<'_>,
+    view: &View,
     request: &Acquisition,
     inode: InodeId,
 ) -> Result<Option<InodeRow>, FsError> {
@@ -113,7 +113,7 @@ pub(super) fn choose(
 }
 
 struct Walk<'a> {
-    view: View<'a>,
+    view: View,
     sessions: &'a Sessions,
     session: SessionId,
     request: &'a Acquisition,

@@ -15,6 +15,7 @@ use crate::tables::{
         overlay::Overlay,
         pairs::{OwnedPairs, Pair, Pairs},
         read::Direction,
+        read_ahead::{ReadAhead, UNIT_BYTES},
     },
 };
 use dfs_proto::checksum::Crc32c;
@@ -148,7 +149,7 @@ fn open_env(path: &Path, map_bytes: usize) -> Result<Env<WithoutTls>, heed::Erro
     // mapped file: the daemon holds the folder's lock and opens the file once, and the folder must
     // not be on a network file system. No flag that weakens syncing is set.
     unsafe {
-        options.flags(EnvFlags::NO_SUB_DIR);
+        options.flags(EnvFlags::NO_SUB_DIR | EnvFlags::NO_READ_AHEAD);
         options.open(path)
     }
 }
@@ -310,6 +311,14 @@ fn open_map(env: &Env<WithoutTls>) -> Result<Map, heed::Error> {
     Ok(opened.unwrap_commit())
 }
 
+/// Asks the kernel to read a unit of the map in the background.
+#[expect(unsafe_code, reason = "the standard library lacks madvise")]
+fn request_unit(unit: usize) {
+    let start = std::ptr::without_provenance_mut(unit * UNIT_BYTES);
+    // SAFETY: this advice changes no memory, and fails harmlessly for addresses that are not mapped.
+    unsafe { libc::madvise(start, UNIT_BYTES, libc::MADV_WILLNEED) };
+}
+
 impl LmdbView {
     /// The value of a key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<&[u8]>, Damage> {
@@ -331,7 +340,13 @@ impl LmdbView {
         Ok(match direction {
             Direction::Up => {
                 let pairs = self.map.range(&self.txn, &bounds).map_err(failed)?;
-                Box::new(pairs.map(move |pair| self.checked(pair)))
+                let mut ahead = ReadAhead::default();
+                Box::new(pairs.map(move |pair| {
+                    if let Ok((_, value)) = &pair {
+                        ahead.advance(value.as_ptr().addr()).for_each(request_unit);
+                    }
+                    self.checked(pair)
+                }))
             }
             Direction::Down => {
                 let pairs = self.map.rev_range(&self.txn, &bounds).map_err(failed)?;

@@ -5,6 +5,7 @@ use crate::tables::{
     key::KeyRange,
     txn::{
         base::BaseView,
+        interrupt,
         overlay::{Overlay, Slot},
         read::{Direction, Each},
     },
@@ -83,6 +84,7 @@ pub(super) fn visit(
             if each(key, value)?.is_break() {
                 return Ok(());
             }
+            interrupt::check()?;
             bottom = below.next().transpose()?;
             continue;
         }
@@ -98,6 +100,7 @@ pub(super) fn visit(
             }
         }
         if order.is_eq() {
+            interrupt::check()?;
             bottom = below.next().transpose()?;
         }
     }

@@ -2,28 +2,36 @@
 //!
 //! ```text
 //! transaction   changes of one command         discarded when it fails
+//! draft         changes of one log entry       private until it is published
 //! overlay       since the last checkpoint      in memory
 //! frozen        being written by a checkpoint  in memory, until the base has it
 //! base          as of the last checkpoint      LMDB, or a map in memory for simulation
 //! ```
 //!
-//! A reader sees the four layers as one map ([`merge`]). A crash loses the in-memory layers, which
+//! A reader sees these layers as one map ([`merge`]). A crash loses the in-memory layers, which
 //! the log restores. Only `lmdb.rs` calls the storage engine.
 
 mod base;
 mod cut;
+mod draft;
 mod image;
+mod interrupt;
 mod lmdb;
 mod memory;
 mod merge;
 mod overlay;
 mod pairs;
 mod read;
+mod read_ahead;
 mod store;
 mod transaction;
+mod view;
 
+pub use draft::{Draft, Drafted};
 pub use image::{Image, ImageRows};
+pub use interrupt::interruptible;
 pub use memory::MemoryTables;
 pub use read::{Direction, Each, Read, Rows};
-pub use store::{Settings, Storage, Stored, Tables, View};
+pub use store::{Settings, Storage, Stored, Tables};
 pub use transaction::Txn;
+pub use view::View;

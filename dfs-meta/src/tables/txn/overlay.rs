@@ -3,10 +3,15 @@
 use std::{
     collections::{BTreeMap, btree_map},
     ops::Bound,
+    sync::Arc,
 };
 
 /// Approximate allocator and tree overhead per change.
 const CHANGE_OVERHEAD_BYTES: usize = 80;
+
+/// The surcharge for the change of a stored row. A checkpoint holds a page in memory for each of them,
+/// if they are scattered. This limits those pages to eight times the overlay.
+const PAGE_SHARE_BYTES: usize = 512;
 
 /// The change to one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,12 +34,16 @@ impl Slot {
     }
 
     fn bytes(&self) -> usize {
-        self.value().map_or(0, <[u8]>::len)
+        match self {
+            Slot::New(value) => value.len(),
+            Slot::Put(value) => value.len() + PAGE_SHARE_BYTES,
+            Slot::Gone => PAGE_SHARE_BYTES,
+        }
     }
 }
 
 /// Changes by key.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Overlay {
     slots: BTreeMap<Box<[u8]>, Slot>,
     bytes: usize,
@@ -84,6 +93,10 @@ impl Overlay {
 
     /// Applies all changes of `above`.
     pub(super) fn absorb(&mut self, above: Overlay) {
+        if self.is_empty() {
+            *self = above;
+            return;
+        }
         for (key, slot) in above.slots {
             self.apply(key, slot);
         }
@@ -105,6 +118,52 @@ impl Overlay {
     }
 }
 
+/// Overlays that views can share, the oldest first. A shared one never changes.
+#[derive(Clone, Default)]
+pub(super) struct Stack(Vec<Arc<Overlay>>);
+
+impl Stack {
+    /// Adds changes. A shared overlay is copied only for changes of half its size, so both the
+    /// height and the copies of a row stay logarithmic.
+    pub(super) fn absorb(&mut self, mut top: Overlay) {
+        while let Some(below) = self
+            .0
+            .pop_if(|below| Arc::get_mut(below).is_some() || below.bytes() <= 2 * top.bytes())
+        {
+            let mut below = Arc::unwrap_or_clone(below);
+            below.absorb(top);
+            top = below;
+        }
+        if !top.is_empty() {
+            self.0.push(Arc::new(top));
+        }
+    }
+
+    /// The overlays, topmost first.
+    pub(super) fn layers(&self) -> impl Iterator<Item = &Arc<Overlay>> {
+        self.0.iter().rev()
+    }
+
+    /// All changes as one overlay.
+    pub(super) fn flattened(&self) -> Arc<Overlay> {
+        let merge = |mut below: Arc<Overlay>, above| {
+            Arc::make_mut(&mut below).absorb(Arc::unwrap_or_clone(above));
+            below
+        };
+        self.0.iter().cloned().reduce(merge).unwrap_or_default()
+    }
+
+    /// See [`Overlay::bytes`].
+    pub(super) fn bytes(&self) -> usize {
+        self.0.iter().map(|layer| layer.bytes()).sum()
+    }
+
+    /// Whether there are no changes.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -115,6 +174,22 @@ mod tests {
 
     fn value() -> Box<[u8]> {
         Box::from(&b"value"[..])
+    }
+
+    #[test]
+    fn a_stack_stays_low_while_every_state_is_shared() {
+        let (mut stack, mut views) = (Stack::default(), Vec::new());
+        for number in 0..1000_u32 {
+            let mut change = Overlay::default();
+            change.apply(number.to_be_bytes().into(), Slot::New(value()));
+            stack.absorb(change);
+            assert!(stack.layers().count() <= 10);
+            views.push(stack.clone());
+        }
+        assert_eq!(views[499].flattened().iter().count(), 500);
+        drop(views);
+        stack.absorb(Overlay::default());
+        assert_eq!(stack.layers().count(), 1);
     }
 
     #[test]

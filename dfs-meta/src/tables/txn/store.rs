@@ -1,6 +1,6 @@
 //! The single-writer, multi-reader table store and its background checkpoints.
 //!
-//! Only [`Tables::transact`] changes the tables, and only the applier calls it. A checkpoint
+//! Only [`Tables::publish`] changes the tables, and only the applier calls it. A checkpoint
 //! freezes the overlay, and a thread writes it to the base with its log position. A new overlay
 //! takes changes meanwhile. The frozen layer is dropped once the base has it. Overlay, frozen layer
 //! and base together always hold the whole applied state.
@@ -12,17 +12,19 @@ use crate::tables::{
     rows::PositionRow,
     txn::{
         base::{Base, BaseView},
+        draft::{Draft, Drafted},
         image::{Image, ImageRows},
         lmdb::LmdbBase,
         memory::MemoryTables,
         merge,
-        overlay::Overlay,
+        overlay::{Overlay, Stack},
         read::{Direction, Each, Read},
         transaction::Txn,
+        view::View,
     },
 };
-use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard};
-use std::{cell::OnceCell, io, path::PathBuf, sync::Arc, thread::JoinHandle};
+use parking_lot::{Condvar, Mutex, RwLock};
+use std::{io, path::PathBuf, sync::Arc, thread::JoinHandle};
 
 /// Where checkpoints are stored.
 #[derive(Clone)]
@@ -57,13 +59,13 @@ impl Default for Settings {
 
 /// Changes that a checkpoint is writing.
 struct Frozen {
-    changes: Overlay,
+    changes: Stack,
     position: PositionRow,
 }
 
 /// Applied changes that are not yet in the base.
 struct Layers {
-    active: Overlay,
+    active: Stack,
     frozen: Option<Arc<Frozen>>,
     position: PositionRow,
     /// The checksum of the changes since [`Tables::take_digest`], if that was ever called.
@@ -102,7 +104,7 @@ impl Tables {
         Ok(Tables(Arc::new(Shared {
             base,
             layers: RwLock::new(Layers {
-                active: Overlay::default(),
+                active: Stack::default(),
                 frozen: None,
                 position: position.clone(),
                 digest: None,
@@ -118,13 +120,38 @@ impl Tables {
         })))
     }
 
-    /// Returns a view of the applied state. It blocks the applier, so drop it soon.
-    pub fn view(&self) -> View<'_> {
+    /// Returns a view of the applied state.
+    pub fn view(&self) -> View {
+        let layers = self.0.layers.read();
+        let frozen = layers
+            .frozen
+            .iter()
+            .flat_map(|frozen| frozen.changes.layers());
         View {
-            shared: &self.0,
-            layers: self.0.layers.read(),
-            base: OnceCell::new(),
+            drafted: Overlay::default(),
+            shared: layers.active.layers().chain(frozen).cloned().collect(),
+            // While the layers are locked, a checkpoint that completes only duplicates the frozen one.
+            base: self.0.base.view(),
+            index: layers.position.index,
         }
+    }
+
+    /// Begins a draft above the applied state.
+    pub fn draft(&self) -> Draft {
+        let digest = self.0.layers.read().digest;
+        let view = self.view();
+        Draft { view, digest }
+    }
+
+    /// Applies a draft, together with its log position. Nothing may have been applied since it began.
+    pub fn publish(&self, drafted: Drafted, position: PositionRow) {
+        let mut layers = self.0.layers.write();
+        assert_eq!(
+            drafted.after, layers.position.index,
+            "the draft is outdated"
+        );
+        layers.active.absorb(drafted.changes);
+        (layers.digest, layers.position) = (drafted.digest, position);
     }
 
     /// Runs `change` in a transaction, and applies it on success.
@@ -132,19 +159,9 @@ impl Tables {
         &self,
         change: impl FnOnce(&mut Txn<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let view = self.view();
-        let mut txn = Txn::above(&view);
-        let result = change(&mut txn)?;
-        let changes = txn.into_changes()?;
-        drop(view);
-        let mut layers = self.0.layers.write();
-        if let Some(digest) = &mut layers.digest {
-            for (key, slot) in changes.iter() {
-                digest.update(key);
-                digest.update(slot.value().unwrap_or(b"deleted"));
-            }
-        }
-        layers.active.absorb(changes);
+        let mut draft = self.draft();
+        let result = draft.transact(change)?;
+        self.publish(draft.finish(), self.position());
         Ok(result)
     }
 
@@ -223,14 +240,18 @@ impl Tables {
     /// Starts a checkpoint if the overlay has reached its limit. If it is overfull, waits for the
     /// running checkpoint first.
     pub fn checkpoint_if_large(&self) {
-        let bytes = self.0.layers.read().active.bytes();
-        if bytes < self.0.settings.overlay_bytes_max {
+        if !self.is_large() {
             return;
         }
         if self.is_overfull() {
             self.settle();
         }
         self.checkpoint();
+    }
+
+    /// Whether the overlay has reached its limit.
+    pub fn is_large(&self) -> bool {
+        self.0.layers.read().active.bytes() >= self.0.settings.overlay_bytes_max
     }
 
     /// Whether the overlay has reached twice its limit.
@@ -309,7 +330,7 @@ impl Tables {
         self.0.base.replace(&mut rows)?;
         let position = position_of(&self.0.base.view()?)?;
         *layers = Layers {
-            active: Overlay::default(),
+            active: Stack::default(),
             frozen: None,
             position: position.clone(),
             digest: None,
@@ -332,7 +353,9 @@ fn position_of(base: &BaseView) -> Result<PositionRow, Damage> {
 impl Shared {
     /// Writes the frozen changes, on a thread of its own.
     fn write(&self, frozen: Arc<Frozen>) {
-        let written = self.base.write(&frozen.changes, &frozen.position);
+        let written = self
+            .base
+            .write(&frozen.changes.flattened(), &frozen.position);
         let done = written.is_ok().then(|| frozen.position.clone());
         if done.is_some() {
             self.layers.write().frozen = None;
@@ -346,59 +369,6 @@ impl Shared {
             progress.done = done;
         }
         self.ended.notify_all();
-    }
-}
-
-/// A consistent view of the applied state.
-pub struct View<'a> {
-    shared: &'a Shared,
-    layers: RwLockReadGuard<'a, Layers>,
-    base: OnceCell<BaseView>,
-}
-
-impl View<'_> {
-    /// The last log entry that the view includes.
-    pub fn index(&self) -> u64 {
-        self.layers.position.index
-    }
-
-    /// The layers in memory, topmost first.
-    pub(super) fn layers(&self) -> impl Iterator<Item = &Overlay> {
-        let frozen = self.layers.frozen.as_deref();
-        std::iter::once(&self.layers.active).chain(frozen.map(|frozen| &frozen.changes))
-    }
-
-    /// Returns the base, opened lazily. That is safe while the layers are locked: a checkpoint that
-    /// completes meanwhile only duplicates the frozen layer, which remains.
-    pub(super) fn base(&self) -> Result<&BaseView, Damage> {
-        match self.base.get() {
-            Some(base) => Ok(base),
-            None => {
-                let base = self.shared.base.view()?;
-                Ok(self.base.get_or_init(|| base))
-            }
-        }
-    }
-}
-
-impl Read for View<'_> {
-    fn value(&self, key: &[u8]) -> Result<Option<&[u8]>, Damage> {
-        for layer in self.layers() {
-            if let Some(slot) = layer.get(key) {
-                return Ok(slot.value());
-            }
-        }
-        self.base()?.get(key)
-    }
-
-    fn visit(
-        &self,
-        range: &KeyRange,
-        direction: Direction,
-        each: &mut Each<'_>,
-    ) -> Result<(), Damage> {
-        let layers: Vec<&Overlay> = self.layers().collect();
-        merge::visit(&layers, self.base()?, range, direction, each)
     }
 }
 

@@ -18,6 +18,8 @@ enum Step {
     Checkpoint,
     Settle,
     Reopen,
+    /// Holds a view during the following steps.
+    Hold,
     Scan(u64, u64, bool),
 }
 
@@ -28,6 +30,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Checkpoint),
         1 => Just(Step::Settle),
         1 => Just(Step::Reopen),
+        2 => Just(Step::Hold),
         3 => (0..40_u64, 0..40_u64, any::<bool>()).prop_map(|(a, b, up)| Step::Scan(a, b, up)),
     ]
 }
@@ -44,6 +47,7 @@ fn run(storage: &Storage, steps: Vec<Step>) -> Result<(), TestCaseError> {
     };
     let mut tables = Tables::open(storage, settings).expect("opens");
     let mut model: BTreeMap<u64, u8> = BTreeMap::new();
+    let mut held = Vec::new();
     for step in steps {
         match step {
             Step::Put(key, value) => {
@@ -69,7 +73,9 @@ fn run(storage: &Storage, steps: Vec<Step>) -> Result<(), TestCaseError> {
             }
             Step::Checkpoint => drop(tables.checkpoint()),
             Step::Settle => tables.settle(),
+            Step::Hold => held.push((tables.view(), model.clone())),
             Step::Reopen => {
+                held.drain(..).try_for_each(compare)?;
                 prop_assert!(tables.checkpoint_now().is_ok());
                 drop(tables);
                 tables = Tables::open(storage, settings).expect("opens again");
@@ -99,8 +105,13 @@ fn run(storage: &Storage, steps: Vec<Step>) -> Result<(), TestCaseError> {
         }
         tables.checkpoint_if_large();
     }
+    held.push((tables.view(), model));
+    held.into_iter().try_for_each(compare)
+}
+
+fn compare((view, model): (View, BTreeMap<u64, u8>)) -> Result<(), TestCaseError> {
     for key in 0..40 {
-        let row = tables.view().row::<InlineRow>(InodeId(key)).expect("reads");
+        let row = view.row::<InlineRow>(InodeId(key)).expect("reads");
         prop_assert_eq!(row.map(|row| row.0[0]), model.get(&key).copied());
     }
     Ok(())

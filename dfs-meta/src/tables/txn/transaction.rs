@@ -15,7 +15,7 @@ use crate::tables::{
         merge,
         overlay::{Overlay, Slot},
         read::{Direction, Each, Read, Rows},
-        store::View,
+        view::View,
     },
     version::{End, Version, stamped, unstamped},
 };
@@ -23,7 +23,7 @@ use dfs_proto::{attr::Attr, id::InodeId, name::Name, time::Timestamp};
 
 /// A transaction.
 pub struct Txn<'v> {
-    below: &'v View<'v>,
+    below: &'v View,
     changes: Overlay,
     scratch: Vec<u8>,
     now: Timestamp,
@@ -34,7 +34,7 @@ pub struct Txn<'v> {
 
 impl<'v> Txn<'v> {
     /// Begins an empty transaction.
-    pub fn above(below: &'v View<'v>) -> Txn<'v> {
+    pub fn above(below: &'v View) -> Txn<'v> {
         Txn {
             below,
             changes: Overlay::default(),
@@ -59,7 +59,7 @@ impl<'v> Txn<'v> {
     /// reach the disk.
     pub fn insert<R: Row>(&mut self, id: R::Id<'_>, row: &R) {
         debug_assert!(
-            matches!(self.has::<R>(id), Ok(false)),
+            !matches!(self.has::<R>(id), Ok(true)),
             "{:?} is there already",
             R::key(id)
         );
