@@ -228,8 +228,7 @@ pub fn check(read: &impl Rows) -> Result<Vec<Violation>, Damage> {
     found.extend(quota::oracle::audit(read)?.into_iter().map(Violation));
     found.extend(identity::violations(read)?.into_iter().map(Violation));
     found.extend(policy::rules::audit(read)?.into_iter().map(Violation));
-    let old = history::audit(read, &mut || true)?;
-    found.extend(old.into_iter().flatten().map(Violation));
+    found.extend(history::violations(read)?.into_iter().map(Violation));
     Ok(found)
 }
 

@@ -11,6 +11,7 @@ pub use crate::{
         collect_garbage::is_due,
         fragmentation::{Cut, Holes, moves},
     },
+    history::index,
     tables::txn::{Image, Stored},
 };
 use crate::{
@@ -23,8 +24,8 @@ use crate::{
         damage::Damage,
         key::{Key, KeyRange, all},
         rows::{
-            DirentRow, EpochsRow, FilesystemRow, FragmentedRow, HolesRow, InodeRow, OpenRow,
-            PolicyRow, ReplyRow, TotalsRow, UnusedRow, UseRow, WritingRow,
+            EpochsRow, FilesystemRow, FragmentedRow, HolesRow, InodeRow, OpenRow, PolicyRow,
+            ReplyRow, TotalsRow, UnusedRow, UseRow, WritingRow,
         },
         txn::{Direction, Rows, Tables, View as TablesView},
     },
@@ -46,9 +47,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::ControlFlow,
 };
-
-/// Names scanned between two checks for cancellation.
-const NAMES_AT_ONCE: usize = 1024;
 
 /// A handle to the tables; cheap to clone.
 #[derive(Clone, Debug)]
@@ -420,33 +418,17 @@ impl Reader {
         Ok(query::page(&self.tables.view(), after, limit)?)
     }
 
-    /// Finds one parent and name for each inode, as of the last checkpoint. Blocks while it scans
-    /// all entries, or until `proceed` returns `false`.
+    /// Finds one parent and name for each inode, and blocks meanwhile. Without a complete index it
+    /// scans all entries of the last checkpoint, or until `proceed` returns `false`.
     pub fn names_of(
         &self,
         inodes: &BTreeSet<InodeId>,
         proceed: impl Fn() -> bool,
     ) -> Result<BTreeMap<InodeId, (InodeId, Vec<u8>)>, FsError> {
-        let mut named = BTreeMap::new();
-        let mut seen = 0usize;
-        let all = all::dirents().prefix();
-        self.stored()?
-            .each(all, Direction::Up, |key, row: DirentRow| {
-                match key {
-                    Key::Dirent { parent, name } if inodes.contains(&row.inode) => {
-                        named.entry(row.inode).or_insert((parent, name.to_vec()));
-                    }
-                    _ => {}
-                }
-                seen += 1;
-                match named.len() < inodes.len()
-                    && (!seen.is_multiple_of(NAMES_AT_ONCE) || proceed())
-                {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
-                }
-            })?;
-        Ok(named)
+        Ok(match index::is_complete(&self.tables.view())? {
+            true => index::names_of(|| self.tables.view(), inodes)?,
+            false => index::scan_names(&self.stored()?, inodes, proceed)?,
+        })
     }
 
     /// The policy that an inode is under.

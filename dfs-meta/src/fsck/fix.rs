@@ -143,6 +143,8 @@ pub enum Fix {
     },
     /// Drops the uncounted marker of a missing inode.
     Uncounted(InodeId),
+    /// Has the index of changes built again.
+    Reindex,
 }
 
 impl Fix {
@@ -186,6 +188,7 @@ impl Fix {
             | Fix::Gone { .. }
             | Fix::Open { .. }
             | Fix::Unsettled { .. }
+            | Fix::Reindex
             | Fix::Uncounted(_) => Vec::new(),
         })
     }
@@ -228,6 +231,7 @@ pub fn fix(txn: &mut Txn<'_>, now: Timestamp, fix: &Fix) -> Result<(), FsError> 
             };
             reverse(txn, id, extent)?;
         }
+        Fix::Reindex => crate::history::index::rebuild(txn)?,
         Fix::Block(block) => note_anew(txn, now, *block)?,
         Fix::Totals {
             inodes,

@@ -3,6 +3,7 @@
 use super::{
     blocks, bytes,
     faults::Faults,
+    fix::Fix,
     holders, names,
     pass::{Ended, Pass},
 };
@@ -20,6 +21,10 @@ pub fn audit<R: Rows>(read: &R, proceed: &mut dyn FnMut(u64) -> bool) -> Result<
     let faults = history::audit(read, &mut || pass.pulse())?;
     for what in faults.ok_or(Ended::Stopped)? {
         pass.faults.add(what, None);
+    }
+    let faults = history::index::audit(read, &mut || pass.pulse())?;
+    for what in faults.ok_or(Ended::Stopped)? {
+        pass.faults.add(what, Some(Fix::Reindex));
     }
     for what in [identity::violations(read)?, cold::violations(read)?].concat() {
         pass.faults.add(what, None);

@@ -1,7 +1,7 @@
 //! Applies the logged changes of snapshots, old versions and the undo.
 
 use super::{
-    job,
+    index, job,
     pins::{self, PinChange},
     restore::{self, Restore},
     space::{self, SpaceChange},
@@ -11,7 +11,7 @@ use crate::{
     blocks::collect_garbage::note_unused,
     tables::{
         key::Key,
-        rows::{EraRow, HistoryRow, Job, UndoRow},
+        rows::{EndingRow, EraRow, HistoryRow, Job, UndoRow},
         txn::{Read, Rows, Txn},
         version::Version,
     },
@@ -33,7 +33,7 @@ pub enum HistoryChange {
     Expire(Retention),
     /// Sets the retention.
     Retain(Retention),
-    /// Deletes the versions with these keys, if no retained snapshot contains them.
+    /// Deletes the versions or endings with these keys, if no retained snapshot contains them.
     Collect(Vec<Bytes>),
     /// Deletes the versions with these keys.
     Forget(Vec<Bytes>),
@@ -55,6 +55,8 @@ pub enum HistoryChange {
     Space(SpaceChange),
     /// Changes the pins, also during an undo. Needs format level 6.
     Pin(PinChange),
+    /// Begins the index of changes, or adds some older rows to it. Needs format level 8.
+    Index,
 }
 
 /// Applies a change.
@@ -65,6 +67,7 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
         (HistoryChange::Snapshot, _) => take(txn, now, false)?,
         (HistoryChange::Space(change), _) => space::apply(txn, now, change)?,
         (HistoryChange::Pin(change), _) => pins::apply(txn, now, change)?,
+        (HistoryChange::Index, _) => index::fill(txn)?,
         (HistoryChange::Retain(retention), _) => {
             history.retention = *retention;
             txn.put((), &history);
@@ -111,7 +114,10 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
         }
         (HistoryChange::Base, None) => take(txn, now, true)?,
         (HistoryChange::Collect(keys), None) => delete(txn, now, keys, &history)?,
-        (HistoryChange::Forget(keys), None) => delete(txn, now, keys, &HistoryRow::default())?,
+        (HistoryChange::Forget(keys), None) => {
+            index::note_forgotten(txn, keys)?;
+            delete(txn, now, keys, &HistoryRow::default())?;
+        }
         (HistoryChange::BeginUndo(undo), None) => txn.put((), &**undo),
         (HistoryChange::BeginJob(begun), None) => job::begin(txn, &begun.0, &begun.1)?,
     }
@@ -127,7 +133,15 @@ fn delete(
 ) -> Result<(), FsError> {
     let mut blocks = Vec::new();
     for key in keys {
-        let (Key::Version { of, until }, Some(value)) = (Key::parse(key)?, txn.value(key)?) else {
+        let (of, until) = match Key::parse(key)? {
+            Key::Version { of, until } => (of, until),
+            Key::Ending(id) if history.newest_in(id.since..id.until).is_none() => {
+                txn.delete::<EndingRow>(id);
+                (id.of, id.until)
+            }
+            _ => continue,
+        };
+        let Some(value) = txn.value(&Key::Version { of, until }.bytes())? else {
             continue;
         };
         let since = Version::decode(key, value)?.since;

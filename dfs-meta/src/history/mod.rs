@@ -1,11 +1,14 @@
 //! Snapshots and undo: takes and expires snapshots, collects old versions, and restores files.
 //!
 //! The transaction saves the versions (`tables/txn/transaction.rs`), and `tables/past.rs` reads them.
-//! The invariants are H1 to H8.
+//! The invariants are H1 to H10.
 
 mod change;
+pub mod diff;
 pub mod earlier;
+pub mod expiry;
 pub mod forget;
+pub mod index;
 pub mod job;
 pub mod late_pins;
 mod oracle;
@@ -21,5 +24,5 @@ mod take;
 mod tree;
 
 pub use change::{HistoryChange, apply};
-pub use oracle::audit;
+pub use oracle::{audit, violations};
 pub use restore::{Restore, Source, partial_name};

@@ -81,6 +81,15 @@ pub fn audit(
     Ok(is_wanted.then_some(faults))
 }
 
+/// The faults of the old versions and of the index of changes.
+pub fn violations(read: &impl Rows) -> Result<Vec<String>, Damage> {
+    let both = [
+        audit(read, &mut || true)?,
+        super::index::audit(read, &mut || true)?,
+    ];
+    Ok(both.into_iter().flatten().flatten().collect())
+}
+
 /// The fault of a version, if it is an extent whose bytes are gone or unprotected.
 fn old_extent(
     read: &impl Rows,

@@ -35,11 +35,11 @@ const NAMES_MAX: usize = 1024;
 const PAGES_MAX: usize = 16;
 
 /// A path of a snapshot.
-struct Found<'a> {
-    inode: InodeId,
-    row: InodeRow,
+pub(super) struct Found {
+    pub(super) inode: InodeId,
+    pub(super) row: InodeRow,
     /// Its directory and name, unless it is the base.
-    entry: Option<(InodeId, &'a Name)>,
+    entry: Option<(InodeId, Name)>,
     /// The inode that has the path now.
     heir: Option<(InodeId, InodeRow)>,
 }
@@ -54,9 +54,10 @@ fn missing() -> FsError {
     )
 }
 
-struct Reading<'a, R> {
-    past: Past<'a, R>,
-    sight: &'a Sight,
+/// One caller's view of a snapshot, or of the present.
+pub(super) struct Reading<'a, R> {
+    pub(super) past: Past<'a, R>,
+    pub(super) sight: &'a Sight,
 }
 
 /// Returns the answer, and the present inodes on whose permissions it depends.
@@ -116,8 +117,13 @@ fn snapshots(read: &impl Rows, sight: &Sight, base: InodeId) -> Result<Vec<PastD
 }
 
 impl<R: Rows> Reading<'_, R> {
-    fn find<'a>(&self, request: &'a PastRequest) -> Result<Found<'a>, FsError> {
-        let (read, snapshot, base) = (self.past.read, self.past.snapshot, request.base);
+    fn find(&self, request: &PastRequest) -> Result<Found, FsError> {
+        self.require_retained()?;
+        self.resolve(request.base, &request.asker.path)
+    }
+
+    pub(super) fn require_retained(&self) -> Result<(), FsError> {
+        let snapshot = self.past.snapshot;
         if self
             .sight
             .history
@@ -128,6 +134,12 @@ impl<R: Rows> Reading<'_, R> {
                 "the snapshot has expired".to_owned(),
             ));
         }
+        Ok(())
+    }
+
+    /// Follows a path from the present directory `base`.
+    pub(super) fn resolve(&self, base: InodeId, path: &[Name]) -> Result<Found, FsError> {
+        let Past { read, snapshot } = self.past;
         let heir = tree::linked(
             &Past {
                 read,
@@ -149,42 +161,46 @@ impl<R: Rows> Reading<'_, R> {
             entry: None,
             heir,
         };
-        for name in &request.asker.path {
+        for name in path {
             if !found.row.is_directory() {
                 return Err(FsError::NotDirectory);
             }
             if !self.allows(&found, User::SEARCH)? {
                 return Err(denied());
             }
-            let entry = (found.inode, name);
-            let DirentRow { inode, .. } = self.past.row(entry)?.ok_or(FsError::NotFound)?;
-            let heir = found
-                .heir
-                .map(|(above, _)| tree::present(read, above, name));
-            found = Found {
-                inode,
-                row: tree::linked(&self.past, inode)?.ok_or_else(missing)?,
-                entry: Some(entry),
-                heir: heir.transpose()?.flatten(),
-            };
+            found = self.child(&found, name)?;
         }
         Ok(found)
     }
 
+    /// Looks up a name in a directory that the user may search.
+    pub(super) fn child(&self, above: &Found, name: &Name) -> Result<Found, FsError> {
+        let entry = self.past.row((above.inode, name))?;
+        let DirentRow { inode, .. } = entry.ok_or(FsError::NotFound)?;
+        let heir = above.heir.as_ref();
+        let heir = heir.map(|(above, _)| tree::present(self.past.read, *above, name));
+        Ok(Found {
+            inode,
+            row: tree::linked(&self.past, inode)?.ok_or_else(missing)?,
+            entry: Some((above.inode, name.clone())),
+            heir: heir.transpose()?.flatten(),
+        })
+    }
+
     /// Whether the user may read a file, or has the `wanted` permissions on a directory.
-    fn allows(&self, found: &Found<'_>, wanted: u16) -> Result<bool, Damage> {
+    pub(super) fn allows(&self, found: &Found, wanted: u16) -> Result<bool, Damage> {
         let Past { read, snapshot } = self.past;
-        match found.entry {
+        match &found.entry {
             None => self.sight.enters(read, snapshot, found.inode, wanted),
-            Some(entry) => {
+            Some((parent, name)) => {
                 let old = (found.inode, &found.row, wanted);
                 self.sight
-                    .opens(read, snapshot, entry, old, found.heir.as_ref())
+                    .opens(read, snapshot, (*parent, name), old, found.heir.as_ref())
             }
         }
     }
 
-    fn list(&self, found: &Found<'_>, after: Option<&Name>) -> Result<PastAnswer, FsError> {
+    fn list(&self, found: &Found, after: Option<&Name>) -> Result<PastAnswer, FsError> {
         if !found.row.is_directory() {
             return Err(FsError::NotDirectory);
         }
@@ -212,7 +228,7 @@ impl<R: Rows> Reading<'_, R> {
         Ok(PastAnswer::Page(entries, next.transpose()?))
     }
 
-    fn view(&self, Found { inode, row, .. }: &Found<'_>, from: u64) -> Result<View, FsError> {
+    fn view(&self, Found { inode, row, .. }: &Found, from: u64) -> Result<View, FsError> {
         let content = match row.body {
             Body::Empty => Content::Inline(Bytes::new()),
             Body::Inline => {
@@ -231,7 +247,7 @@ impl<R: Rows> Reading<'_, R> {
     }
 
     /// Like the mode, an ACL needs no permission.
-    fn xattr(&self, found: &Found<'_>, name: Option<&[u8]>) -> Result<Bytes, FsError> {
+    fn xattr(&self, found: &Found, name: Option<&[u8]>) -> Result<Bytes, FsError> {
         let is_readable = self.allows(found, LIST)?;
         let is_shown = |name: &[u8]| is_readable || AclKind::of(name).is_some();
         if let Some(name) = name {

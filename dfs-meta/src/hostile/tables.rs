@@ -70,6 +70,9 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Counter(Counter::Pins) => row::<crate::tables::rows::PinsRow>(key, value),
         Key::Counter(Counter::Cold) => row::<crate::tables::rows::ColdRow>(key, value),
         Key::Counter(Counter::Upkeep) => row::<crate::tables::rows::UpkeepRow>(key, value),
+        Key::Link(_) => row::<crate::tables::rows::LinkRow>(key, value),
+        Key::Ending(_) => row::<crate::tables::rows::EndingRow>(key, value),
+        Key::Counter(Counter::Index) => row::<crate::tables::rows::IndexRow>(key, value),
         Key::Audit(_) => row::<AuditRow>(key, value),
         Key::Version { .. } => Version::decode(key, value)
             .map(drop)

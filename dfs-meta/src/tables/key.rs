@@ -7,8 +7,10 @@
 
 pub mod all;
 mod counter;
+mod index;
 
 pub use counter::Counter;
+pub use index::{Class, EndingId, LinkId};
 
 use crate::tables::damage::Damage;
 use dfs_proto::{
@@ -21,8 +23,8 @@ use std::{
     ops::{Bound, Deref},
 };
 
-/// The longest key: a version of a directory entry or attribute with a name of 255 bytes.
-pub const KEY_BYTES_MAX: usize = 1 + (1 + 8 + 255) + 5;
+/// The longest key: the ending of a directory entry or attribute with a name of 255 bytes.
+pub const KEY_BYTES_MAX: usize = 10 + (1 + 8 + 255);
 
 /// A decoded key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -166,6 +168,10 @@ pub enum Key<'a> {
         /// The first snapshot that lacks the version.
         until: u32,
     },
+    /// `b inode parent cookie [until]`: the reverse of a directory entry, or of its old version.
+    Link(LinkId),
+    /// `x class until since key`: a state of a row has ended.
+    Ending(EndingId<'a>),
     /// `C counter`: a singleton row.
     Counter(Counter),
 }
@@ -212,6 +218,13 @@ impl KeyBytes {
         self.then(&part.to_be_bytes())
     }
 
+    /// Appends a length, and the number without its leading zero bytes. That preserves the order.
+    fn short(self, part: u64) -> KeyBytes {
+        let digits = &part.to_be_bytes()[part.leading_zeros() as usize / 8..];
+        let length = u8::try_from(digits.len()).expect("at most 8");
+        self.then(&[length]).then(digits)
+    }
+
     /// The prefix of the versions of all rows whose keys begin with these bytes.
     pub fn versions(&self) -> KeyBytes {
         KeyBytes::of(b'v').then(self)
@@ -220,6 +233,12 @@ impl KeyBytes {
     /// The prefix of the versions of the one row with this key.
     pub fn own_versions(&self) -> KeyBytes {
         self.versions().then(&[0])
+    }
+
+    /// The prefix of the endings of one class and lifetime.
+    pub fn endings(class: Class, until: u32, since: u32) -> KeyBytes {
+        let key = KeyBytes::of(b'x').then(&[class as u8]);
+        key.u32(until).u32(since)
     }
 
     /// The bounds of the keys that begin with these bytes.
@@ -238,7 +257,7 @@ impl KeyBytes {
 }
 
 /// A range of keys.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub struct KeyRange {
     /// The lower bound.
     pub from: Bound<KeyBytes>,
@@ -374,6 +393,11 @@ impl Key<'_> {
             Key::Event(number) => of(b'e').u64(number),
             Key::Audit(number) => of(b'A').u64(number),
             Key::Version { of: row, until } => of(b'v').then(row).then(&[0]).u32(until),
+            Key::Link(id) => {
+                let key = of(b'b').u64(id.inode.0).short(id.parent.0).short(id.cookie);
+                id.until.map_or(key, |until| key.u32(until))
+            }
+            Key::Ending(id) => KeyBytes::endings(Class::of(id.of), id.until, id.since).then(id.of),
             Key::Counter(counter) => of(b'C').then(&[counter.letter()]),
         }
     }
@@ -436,6 +460,8 @@ impl Key<'_> {
             b'e' => parts.u64().map(Key::Event),
             b'A' => parts.u64().map(Key::Audit),
             b'v' => parts.version(),
+            b'b' => parts.link(),
+            b'x' => parts.ending(),
             b'C' => parts.counter(),
             _ => None,
         };
@@ -511,6 +537,30 @@ impl<'a> Parts<'a> {
         let until = u32::from_be_bytes(*until);
         Key::parse(of).ok()?.versioned_inode()?;
         Some(Key::Version { of, until })
+    }
+
+    fn short(&mut self) -> Option<u64> {
+        let length = self.letter().filter(|length| *length <= 8)?;
+        let (digits, rest) = self.0.split_at_checked(length.into())?;
+        self.0 = rest;
+        let append = |number, digit: &u8| number << 8 | u64::from(*digit);
+        (digits.first() != Some(&0)).then(|| digits.iter().fold(0, append))
+    }
+
+    fn link(&mut self) -> Option<Key<'a>> {
+        Some(Key::Link(LinkId {
+            inode: InodeId(self.u64()?),
+            parent: InodeId(self.short()?),
+            cookie: self.short()?,
+            until: self.u32(),
+        }))
+    }
+
+    fn ending(&mut self) -> Option<Key<'a>> {
+        let (class, until, since) = (self.letter()?, self.u32()?, self.u32()?);
+        let of = std::mem::take(&mut self.0);
+        let is_valid = b"INEDFX".contains(of.first()?) && class == Class::of(of) as u8;
+        (is_valid && Key::parse(of).is_ok()).then_some(Key::Ending(EndingId { of, since, until }))
     }
 
     fn lock(&mut self) -> Option<Key<'a>> {

@@ -7,6 +7,7 @@ mod cold;
 mod condition;
 mod consensus;
 mod control;
+mod diff;
 mod history;
 mod identity;
 mod join;
@@ -39,6 +40,7 @@ pub use consensus::{
     VoteReply,
 };
 pub use control::{Control, ControlClient, ControlRequest, ControlResponse};
+pub use diff::{DiffPage, DiffRequest, DiffSide, Difference, DifferenceKind};
 pub use history::{
     Asker, Forgotten, Listed, NotARetention, PastEntries, PastEntry, RETAINED_MAX, Retention,
     Snapshots, Subject, UndoAnswer, UndoNotes, UndoRefusal, UndoReport, UndoRequest, UndoScope,
@@ -65,7 +67,7 @@ pub use offsite::{
     Offsite, OffsiteBackup, OffsiteChange, OffsitePlan, OffsiteRun, RUN_RENEWAL, RUN_TERM,
 };
 pub use past::{
-    Erased, NAME_CACHED, NAMED_MAX, NamedSnapshot, NamedSnapshots, PINNED_MAX, PastAnswer,
+    Erased, Erasing, NAME_CACHED, NAMED_MAX, NamedSnapshot, NamedSnapshots, PINNED_MAX, PastAnswer,
     PastDirectory, PastName, PastQuery, PastRequest,
 };
 pub use space::{DirectorySpace, Eviction, EvictionCause, SnapshotSpace};

@@ -118,3 +118,12 @@ pub struct Erased {
     /// Whether off-site backups are set up, which no forget reaches.
     pub has_offsite: bool,
 }
+
+/// The state of a forget.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Erasing {
+    /// This many files have lost their past so far.
+    Running(u64),
+    /// The forget has ended.
+    Done(Erased),
+}

@@ -52,6 +52,11 @@ impl Search {
         self
     }
 
+    /// The files that have lost versions so far.
+    pub fn files(&self) -> u64 {
+        self.forgotten.files
+    }
+
     /// The files that were spared so far.
     pub fn spared(&self) -> u64 {
         self.walk.spared

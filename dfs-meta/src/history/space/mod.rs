@@ -7,10 +7,12 @@ mod change;
 mod choose;
 mod garbage;
 mod names;
+mod outline;
 mod survey;
 
 pub use change::{SpaceChange, apply, has_versions};
 pub use choose::{Floor, Need, USEFUL_BYTES_MIN, evictable, for_quota, for_space};
 pub use garbage::{Garbage, pending_garbage};
 pub use names::{by_directory, path_of};
+pub use outline::{Basis, Outline};
 pub use survey::{Held, Survey, Tally};

@@ -1,8 +1,9 @@
 //! Finds the present or former paths of files with old contents, for display.
 //!
-//! A file stores neither its name nor its directory, so these searches scan directory entries.
+//! Until the index of changes is complete, these searches scan directory entries.
 
 use super::survey::{Survey, last_row};
+use crate::history::index;
 use crate::tables::{
     damage::Damage,
     key::{Key, KeyBytes, all},
@@ -50,20 +51,35 @@ fn entries(
     })
 }
 
-/// A present or former path of an inode. Each search for a name gives up after `limit` entries.
+/// A present or former directory and name of an inode.
+fn entry_of(
+    read: &impl Rows,
+    wanted: InodeId,
+    limit: usize,
+) -> Result<Option<(InodeId, Vec<u8>)>, Damage> {
+    if index::is_complete(read)? {
+        let found = index::any_name_of(read, wanted)?;
+        return Ok(found.map(|(parent, name)| (parent, name.as_bytes().to_vec())));
+    }
+    let directory = last_row(read, wanted)?.filter(InodeRow::is_directory);
+    let prefix = directory.map_or(all::dirents(), |row| all::entries(row.parent));
+    let mut found = None;
+    entries(read, (prefix, limit), |parent, name, inode| {
+        if inode != wanted {
+            return ControlFlow::Continue(());
+        }
+        found = Some((parent, name.to_vec()));
+        ControlFlow::Break(())
+    })?;
+    Ok(found)
+}
+
+/// A present or former path of an inode. Each scan for a name gives up after `limit` entries.
 pub fn path_of(read: &impl Rows, inode: InodeId, limit: usize) -> Result<Option<Bytes>, Damage> {
     let (mut path, mut at) = (Vec::new(), inode);
     while at != InodeId::ROOT {
-        let directory = last_row(read, at)?.filter(InodeRow::is_directory);
-        let prefix = directory.map_or(all::dirents(), |row| all::entries(row.parent));
-        let mut found = None;
-        entries(read, (prefix, limit), |parent, name, inode| {
-            if inode != at {
-                return ControlFlow::Continue(());
-            }
-            found = Some((parent, [b"/", name, &path].concat()));
-            ControlFlow::Break(())
-        })?;
+        let found = entry_of(read, at, limit)?;
+        let found = found.map(|(parent, name)| (parent, [b"/", &name[..], &path].concat()));
         match found.filter(|(_, path)| path.len() <= PATH_BYTES_MAX) {
             Some(longer) => (at, path) = longer,
             None => return Ok(None),
@@ -76,14 +92,21 @@ pub fn path_of(read: &impl Rows, inode: InodeId, limit: usize) -> Result<Option<
     }))
 }
 
-/// The directories with the most old contents, largest first, and a last line for the rest. Scans the
-/// whole namespace.
+/// The directories with the most old contents, largest first, and a last line for the rest. Scans all
+/// old extents.
 pub fn by_directory(read: &impl Rows) -> Result<Vec<DirectorySpace>, Damage> {
     let mut survey = Survey::new(FILES_MAX, None);
     survey.step(read, usize::MAX)?;
     let files = survey.all.largest().into_iter();
     let mut files: BTreeMap<_, _> = files.map(|held| (held.file, held.bytes)).collect();
     let mut parents: BTreeMap<InodeId, u64> = BTreeMap::new();
+    if index::is_complete(read)? {
+        for (file, bytes) in std::mem::take(&mut files) {
+            if let Some((parent, _)) = index::any_name_of(read, file)? {
+                *parents.entry(parent).or_default() += bytes;
+            }
+        }
+    }
     entries(read, (all::dirents(), usize::MAX), |parent, _, inode| {
         if let Some(bytes) = files.remove(&inode) {
             *parents.entry(parent).or_default() += bytes;

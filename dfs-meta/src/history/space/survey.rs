@@ -5,11 +5,14 @@
 
 use crate::{
     blocks::uses::{Use, uses},
-    history::pins,
+    history::{
+        index::{Endings, Probe},
+        pins,
+    },
     quota::account,
     tables::{
         damage::Damage,
-        key::{Key, KeyBytes, KeyRange, all},
+        key::{Class, Key, KeyBytes, KeyRange, all},
         past::versions,
         row,
         rows::{ExtentRow, InodeRow, PinsRow},
@@ -29,6 +32,9 @@ use std::{
 
 /// The cache of measured blocks is cleared beyond this many entries.
 const SHARES_MAX: usize = 1 << 17;
+
+/// The most files that a partial survey measures.
+const CHOSEN_MAX: usize = 1 << 20;
 
 /// A removal is recent for this many seconds.
 const RECENT_SECONDS: i64 = 86_400;
@@ -121,6 +127,11 @@ pub struct Survey {
     pub quotas: BTreeMap<InodeId, Tally>,
     /// The quota whose files are listed.
     pub watched: Option<InodeId>,
+    /// The rows read so far.
+    pub rows: u64,
+    /// The files that a partial survey has yet to measure, and its search for more.
+    chosen: Option<BTreeSet<InodeId>>,
+    changed: Option<Endings>,
     listed: usize,
     /// The time that decides which removals are recent.
     now: Option<Timestamp>,
@@ -158,10 +169,45 @@ impl Survey {
         self
     }
 
+    /// Measures only these files, and those with extents that have ended since `era` was the next
+    /// snapshot. Needs a complete index.
+    #[must_use]
+    pub fn only(mut self, files: BTreeSet<InodeId>, era: u32) -> Survey {
+        self.chosen = Some(files);
+        self.changed = Some(Endings::new(Class::Extent, 0..=u32::MAX, era..=u32::MAX));
+        self
+    }
+
     /// Visits about `limit` rows. Returns whether the survey is complete.
     pub fn step(&mut self, read: &impl Rows, limit: usize) -> Result<bool, Damage> {
-        let range = all::every_extent().versions().prefix();
-        let from = self.after.map_or(range.from, Bound::Excluded);
+        let end = self.rows.saturating_add(limit as u64);
+        while self.rows < end {
+            let Some(chosen) = &mut self.chosen else {
+                return self.scan(read, all::every_extent(), limit);
+            };
+            self.rows += 1;
+            if let Some(changed) = &mut self.changed {
+                match changed.probe(read)? {
+                    Probe::Found(id) if chosen.len() < CHOSEN_MAX => {
+                        chosen.extend(Key::parse(id.of)?.versioned_inode());
+                    }
+                    _ => self.changed = None,
+                }
+            } else if let Some(&file) = chosen.first() {
+                if self.scan(read, all::generations(file), limit)? {
+                    self.chosen.as_mut().and_then(BTreeSet::pop_first);
+                }
+            } else {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Continues the scan of the old extents under `prefix`. Returns whether it has reached their end.
+    fn scan(&mut self, read: &impl Rows, prefix: KeyBytes, limit: usize) -> Result<bool, Damage> {
+        let range = prefix.versions().prefix();
+        let from = self.after.take().map_or(range.from, Bound::Excluded);
         let (mut visited, mut is_complete) = (0, true);
         versions(read, &KeyRange { from, ..range }, |of, until, version| {
             let file = Key::parse(of)?.versioned_inode();
@@ -186,6 +232,7 @@ impl Survey {
             (self.after, is_complete) = (Some(Key::Version { of, until }.bytes()), false);
             Ok(ControlFlow::Break(()))
         })?;
+        self.rows += visited as u64;
         if is_complete {
             self.finish_file(read)?;
         }

@@ -175,3 +175,18 @@ pub fn stripes() -> KeyBytes {
 pub fn spares() -> KeyBytes {
     KeyBytes::of(b'y')
 }
+
+/// The links of all inodes.
+pub fn every_link() -> KeyBytes {
+    KeyBytes::of(b'b')
+}
+
+/// The present and former links of one inode.
+pub fn links(inode: InodeId) -> KeyBytes {
+    every_link().u64(inode.0)
+}
+
+/// All endings.
+pub fn endings() -> KeyBytes {
+    KeyBytes::of(b'x')
+}

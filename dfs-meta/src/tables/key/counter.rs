@@ -49,6 +49,8 @@ pub enum Counter {
     Pins,
     /// `C z`: the settings of cold data.
     Cold,
+    /// `C x`: the state of the index of changes.
+    Index,
 }
 
 impl Counter {
@@ -77,6 +79,7 @@ impl Counter {
             Counter::Upkeep => b'v',
             Counter::Pins => b'q',
             Counter::Cold => b'z',
+            Counter::Index => b'x',
         }
     }
 
@@ -105,6 +108,7 @@ impl Counter {
             b'v' => Counter::Upkeep,
             b'q' => Counter::Pins,
             b'z' => Counter::Cold,
+            b'x' => Counter::Index,
             _ => return None,
         })
     }

@@ -1,6 +1,9 @@
 //! Directory entry rows: `D parent name` for lookups and `N parent cookie` for listings.
 
-use crate::tables::{key::Key, row::row};
+use crate::tables::{
+    key::{Key, LinkId},
+    row::row,
+};
 use dfs_proto::{attr::FileKind, id::InodeId, name::Name};
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +14,19 @@ pub struct DirentRow {
     pub inode: InodeId,
     /// The entry's position in listings.
     pub cookie: u64,
+}
+
+impl DirentRow {
+    /// The key of the entry's link. `until` is that of an old version.
+    pub fn link(self, parent: InodeId, until: Option<u32>) -> LinkId {
+        let DirentRow { inode, cookie } = self;
+        LinkId {
+            inode,
+            parent,
+            cookie,
+            until,
+        }
+    }
 }
 
 row!(DirentRow, "directory entry", (parent, name): (InodeId, &'a Name) => Key::Dirent {

@@ -6,6 +6,7 @@ mod counter;
 mod dirent;
 mod extent;
 mod history;
+mod index;
 mod inline;
 mod inode;
 mod late;
@@ -33,6 +34,7 @@ pub use history::{
     Aim, Cause, Cloning, EraRow, HistoryRow, Job, JobsRow, Named, PinsRow, Snapshot,
     SnapshotSpaceRow, UndoRow, UndoneRow,
 };
+pub use index::{EndingRow, IndexRow, LinkRow};
 pub use inline::InlineRow;
 pub use inode::{Body, Exclusion, InodeRow};
 pub use late::{LateRow, LostLocksRow, OutboxRow};

@@ -2,10 +2,10 @@
 
 use crate::tables::{
     damage::Damage,
-    key::{Key, KeyRange},
+    key::{Key, KeyBytes, KeyRange},
     row::{self, Row},
 };
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 /// The direction of a range scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,6 +81,18 @@ pub trait Rows: Read {
             }
         })?;
         Ok(picked)
+    }
+
+    /// Returns the first key and value of a range, and shortens the range to the keys after it.
+    fn take_first(&self, range: &mut KeyRange) -> Result<Option<(KeyBytes, Vec<u8>)>, Damage> {
+        let mut found = None;
+        if !range.is_empty() {
+            self.visit(range, Direction::Up, &mut |key, value| {
+                found = Some((Key::parse(key)?.bytes(), value.to_vec()));
+                Ok(ControlFlow::Break(()))
+            })?;
+        }
+        Ok(found.inspect(|(key, _)| range.from = Bound::Excluded(*key)))
     }
 
     /// Whether any key is in a range.

@@ -1,16 +1,16 @@
 //! A transaction: buffers one command's changes so that they apply atomically.
 //!
 //! It stamps each row that snapshots contain. Before it changes a row of a retained snapshot, it saves
-//! an old version (H1).
+//! an old version (H1). It also maintains the index of changes (H10).
 
 mod retire;
 
 use self::retire::{Fate, fate, last_saved};
 use crate::tables::{
     damage::Damage,
-    key::{Key, KeyRange},
+    key::{Class, EndingId, Key, KeyRange},
     row::{self, Row},
-    rows::{DirentRow, EraRow, ExtentId, ExtentRow, UseRow},
+    rows::{DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, LinkRow, UseRow},
     txn::{
         merge,
         overlay::{Overlay, Slot},
@@ -28,6 +28,9 @@ pub struct Txn<'v> {
     scratch: Vec<u8>,
     now: Timestamp,
     era: Option<EraRow>,
+    is_indexed: Option<bool>,
+    /// The addition to [`IndexRow::turnover`].
+    turnover: (u64, u64),
     /// The first failed read of a write. It fails the whole transaction.
     failure: Option<Damage>,
 }
@@ -41,6 +44,8 @@ impl<'v> Txn<'v> {
             scratch: Vec::new(),
             now: Timestamp::EPOCH,
             era: None,
+            is_indexed: None,
+            turnover: (0, 0),
             failure: None,
         }
     }
@@ -130,7 +135,9 @@ impl<'v> Txn<'v> {
         if let Some(id) = extent_id(of) {
             let row: ExtentRow = row::decode(&key, version.row)?;
             self.put(id.reverse(row, Some(until)), &UseRow { len: row.len });
+            self.turn_over(row);
         }
+        self.index_version(of, until, version)?;
         self.apply(
             Key::Version { of: &key, until },
             Slot::Put(version.encode()),
@@ -138,21 +145,54 @@ impl<'v> Txn<'v> {
         Ok(())
     }
 
-    /// Deletes an old version, and an extent's reverse row (H3). Returns the row of an extent.
-    pub fn delete_version(&mut self, of: Key<'_>, until: u32) -> Result<Option<ExtentRow>, Damage> {
-        let row_key = of.bytes();
-        let key = Key::Version {
-            of: &row_key,
-            until,
-        };
-        let mut extent = None;
-        if let Some((id, value)) = extent_id(of).zip(self.value(&key.bytes())?) {
-            let row = row::decode(&row_key, Version::decode(&row_key, value)?.row)?;
-            self.delete::<UseRow>(id.reverse(row, Some(until)));
-            extent = Some(row);
+    /// Stores the ending of an old version, and an entry's link.
+    pub fn index_version(
+        &mut self,
+        key: Key<'_>,
+        until: u32,
+        version: Version<'_>,
+    ) -> Result<(), Damage> {
+        if self.is_indexed()? {
+            let (of, since) = (&*key.bytes(), version.since);
+            self.put(EndingId { of, since, until }, &EndingRow);
+            if let Key::Dirent { parent, name } = key {
+                let entry: DirentRow = row::decode(of, version.row)?;
+                let name = Name::new(name).ok();
+                self.put(entry.link(parent, Some(until)), &LinkRow { name });
+            }
         }
-        self.apply(key, Slot::Gone);
+        Ok(())
+    }
+
+    /// Deletes an old version, and the rows that lead to it (H3, H10). Returns the row of an extent.
+    pub fn delete_version(
+        &mut self,
+        key: Key<'_>,
+        until: u32,
+    ) -> Result<Option<ExtentRow>, Damage> {
+        let (of, is_indexed, mut extent) = (&*key.bytes(), self.is_indexed()?, None);
+        if let Some(value) = self.value(&Key::Version { of, until }.bytes())? {
+            let Version { since, row, .. } = Version::decode(of, value)?;
+            if let Some(id) = extent_id(key) {
+                let row = *extent.insert(row::decode(of, row)?);
+                self.delete::<UseRow>(id.reverse(row, Some(until)));
+                self.turn_over(row);
+            } else if is_indexed && let Key::Dirent { parent, .. } = key {
+                let entry: DirentRow = row::decode(of, row)?;
+                self.delete::<LinkRow>(entry.link(parent, Some(until)));
+            }
+            if is_indexed && Class::of(of) != Class::Compared {
+                self.delete::<EndingRow>(EndingId { of, since, until });
+            }
+        }
+        self.apply(Key::Version { of, until }, Slot::Gone);
         Ok(extent)
+    }
+
+    /// Replaces the state of the index.
+    pub fn set_index(&mut self, index: &IndexRow) {
+        self.is_indexed = Some(true);
+        self.put((), index);
     }
 
     /// The time since the last snapshot.
@@ -174,6 +214,7 @@ impl<'v> Txn<'v> {
     pub fn forget(&mut self) {
         self.changes = Overlay::default();
         self.era = None;
+        (self.is_indexed, self.turnover) = (None, (0, 0));
     }
 
     fn write<R: Row>(&mut self, key: Key<'_>, row: Option<&R>, is_new: bool, end: &End) {
@@ -207,6 +248,11 @@ impl<'v> Txn<'v> {
         if key.versioned_inode().is_none() {
             return Ok(0);
         }
+        if let Key::Dirent { parent, .. } = key
+            && self.is_indexed()?
+        {
+            self.relink(parent, &key.bytes(), new, is_new)?;
+        }
         let era = self.era()?;
         if let Some(newest) = era.newest.filter(|_| !is_new) {
             let fate = match fate(self, key, new, (newest, era.next))? {
@@ -217,7 +263,11 @@ impl<'v> Txn<'v> {
             match fate {
                 Fate::Stays { since } => return Ok(since),
                 Fate::Dropped => {}
+                Fate::Withdrawn { since } => self.note_withdrawal(key, since, era.next)?,
                 Fate::Saved { since, until, row } => {
+                    if until < era.next {
+                        self.note_withdrawal(key, since, era.next)?;
+                    }
                     let version = Version {
                         since,
                         ended: self.now,
@@ -238,12 +288,58 @@ impl<'v> Txn<'v> {
         Ok(era.next)
     }
 
+    fn is_indexed(&mut self) -> Result<bool, Damage> {
+        let known = self.is_indexed.map_or_else(|| self.has::<IndexRow>(()), Ok);
+        Ok(*self.is_indexed.insert(known?))
+    }
+
+    /// Replaces the link of the entry at `key`.
+    fn relink(
+        &mut self,
+        parent: InodeId,
+        key: &[u8],
+        new: Option<&[u8]>,
+        is_new: bool,
+    ) -> Result<(), Damage> {
+        let link =
+            |value: &[u8]| row::decode(key, value).map(|row: DirentRow| row.link(parent, None));
+        if !is_new && let Some(old) = self.value(key)? {
+            self.apply(Key::Link(link(old)?), Slot::Gone);
+        }
+        if let Some(new) = new {
+            let row = row::encode(&LinkRow { name: None }, Vec::with_capacity(2));
+            self.apply(Key::Link(link(new)?), Slot::New(row.into()));
+        }
+        Ok(())
+    }
+
+    /// Records the change of an inode that leaves some snapshots without a version.
+    fn note_withdrawal(&mut self, key: Key<'_>, since: u32, until: u32) -> Result<(), Damage> {
+        if matches!(key, Key::Inode(_)) && self.is_indexed()? {
+            let of = &key.bytes();
+            self.put(EndingId { of, since, until }, &EndingRow);
+        }
+        Ok(())
+    }
+
+    fn turn_over(&mut self, extent: ExtentRow) {
+        self.turnover.0 += 1;
+        self.turnover.1 += u64::from(extent.len);
+    }
+
     fn apply(&mut self, key: Key<'_>, slot: Slot) {
         self.changes.apply(Box::from(&*key.bytes()), slot);
     }
 
     /// The changes, to be applied.
-    pub(super) fn into_changes(self) -> Result<Overlay, Damage> {
+    pub(super) fn into_changes(mut self) -> Result<Overlay, Damage> {
+        if self.turnover.0 > 0
+            && let Some(mut index) = self.row::<IndexRow>(())?
+        {
+            index.turnover.0 = index.turnover.0.wrapping_add(self.turnover.0);
+            index.turnover.1 = index.turnover.1.wrapping_add(self.turnover.1);
+            self.put((), &index);
+        }
         self.failure.map_or(Ok(self.changes), Err)
     }
 }

@@ -22,6 +22,8 @@ pub(super) enum Fate {
     Stays { since: u32 },
     /// No retained snapshot contains the row.
     Dropped,
+    /// The row leaves the snapshots that contain it.
+    Withdrawn { since: u32 },
     /// The row becomes an old version.
     Saved {
         since: u32,
@@ -68,7 +70,7 @@ pub(super) fn fate(
             until,
             row: old.to_vec(),
         },
-        false => Fate::Dropped,
+        false => Fate::Withdrawn { since },
     })
 }
 
