@@ -96,7 +96,7 @@ fn markers<R: Rows>(
 }
 
 /// Checks that each reverse extent of a block has its extent and overlaps no punched range. Returns
-/// whether the block is used, and the copies that its files want.
+/// whether the block is used, and the copies that its files want if the block may want fewer.
 fn uses<R: Rows>(
     pass: &mut Pass<'_, R>,
     block: BlockId,
@@ -139,7 +139,11 @@ fn one_use<R: Rows>(
         // `history::audit` checks old extents.
         return Ok(Wants::default());
     };
-    let file = pass.read.row::<InodeRow>(inode)?;
+    let is_suspect = pass.unmatched.contains(inode);
+    let file = match is_suspect || pass.wanting.contains(&block) {
+        true => pass.read.row::<InodeRow>(inode)?,
+        false => None,
+    };
     let current = file.filter(|file| file.generation == generation && !file.is_gone());
     let wants = current.map_or(Wants::default(), |file| Wants::of(file.policy));
     let extent = Extent {
@@ -148,12 +152,12 @@ fn one_use<R: Rows>(
         block,
         block_offset,
     };
-    let there = pass.read.row::<ExtentRow>(ExtentId {
+    let id = ExtentId {
         inode,
         generation,
         offset: file_offset,
-    })?;
-    if there.map(|there| there.at(file_offset)) != Some(extent) {
+    };
+    if is_suspect && pass.read.row(id)? != Some(ExtentRow::from(&extent)) {
         let what = format!(
             "block {block} records that inode {inode} has {} of its bytes at {file_offset}, \
              but no such extent exists",

@@ -4,9 +4,11 @@
 //! and must have reverse rows. Every row must belong to an inode.
 
 use super::{
+    faults::FAULTS_MAX,
     fix::Fix,
     holders::Seen,
     names::Named,
+    owners::Owners,
     pass::{Ended, Pass},
 };
 use crate::{
@@ -16,7 +18,8 @@ use crate::{
         damage::Damage,
         key::{Key, KeyBytes, all},
         rows::{
-            BlockRow, BlockState, Body, ExtentRow, InlineRow, InodeRow, TrimRow, UseRow, XattrRow,
+            BlockRow, BlockState, Body, ExtentRow, InlineRow, InodeRow, TrimRow, UseRow, Wants,
+            XattrRow,
         },
         txn::{Direction, Rows},
     },
@@ -44,16 +47,23 @@ pub(super) fn check<R: Rows>(
     seen: &mut Seen,
     named: &Named,
 ) -> Result<(), Ended> {
+    let mut inlines = Owners::of(all::inlines(), all::inline);
+    let mut mapped = Owners::of(all::every_extent(), all::generations);
+    let mut attributed = Owners::of(all::every_xattr(), all::xattrs);
     pass.each(all::inodes(), |pass, key, row: InodeRow| {
         let Key::Inode(inode) = key else {
             return Ok(());
         };
-        seen.inode(inode, &row);
-        let inline = pass.read.row::<InlineRow>(inode)?;
+        seen.inode(pass.read, inode, &row)?;
+        let inline = match inlines.includes(pass.read, inode)? {
+            true => pass.read.row::<InlineRow>(inode)?,
+            false => None,
+        };
         let mut has = Has {
             inline: inline.map(|row| u64::try_from(row.0.len()).expect("inline bytes are few")),
             ..Has::default()
         };
+        let has_attributes = attributed.includes(pass.read, inode)?;
         if row.is_gone() {
             let goes = has.inline.is_none() && pass.read.has::<TrimRow>(inode)?;
             if !goes {
@@ -66,12 +76,46 @@ pub(super) fn check<R: Rows>(
             }
             return Ok(());
         }
-        extents(pass, inode, row.generation, &mut has)?;
-        attributes(pass, inode, &row, &mut has)?;
+        if mapped.includes(pass.read, inode)? {
+            extents(pass, inode, &row, &mut has)?;
+        }
+        if has_attributes {
+            attributes(pass, inode, &row, &mut has)?;
+        }
+        pass.unclaimed -= u64::from(has.extents);
         compare(pass, inode, row, seen.opens(inode), &has);
         Ok(())
     })?;
-    strays(pass)
+    trimmed(pass)?;
+    match pass.unclaimed > 0
+        || inlines.has_strays(pass.read)?
+        || attributed.has_strays(pass.read)?
+    {
+        true => strays(pass),
+        false => Ok(()),
+    }
+}
+
+/// Claims the extents that are queued for deletion.
+fn trimmed<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
+    pass.each(all::trims(), |pass, key, _: TrimRow| {
+        let Key::Trim(inode) = key else {
+            return Ok(());
+        };
+        let file = pass.read.row::<InodeRow>(inode)?;
+        let current = file
+            .filter(|file| !file.is_gone())
+            .map(|file| file.generation);
+        pass.within(
+            all::generations(inode).prefix(),
+            |pass, key, _: ExtentRow| {
+                let is_old =
+                    matches!(key, Key::Extent { generation, .. } if Some(generation) != current);
+                pass.unclaimed -= u64::from(is_old);
+                Ok(())
+            },
+        )
+    })
 }
 
 /// Chooses the fix for an inode that records no links and no handles. Restores the handle count if
@@ -198,12 +242,12 @@ fn size<R>(pass: &mut Pass<'_, R>, inode: InodeId, row: &mut InodeRow, has: &Has
 fn extents<R: Rows>(
     pass: &mut Pass<'_, R>,
     inode: InodeId,
-    generation: u32,
+    file: &InodeRow,
     has: &mut Has,
 ) -> Result<(), Damage> {
     let read = pass.read;
     let mut failed = Ok(());
-    let range = all::extents(inode, generation).prefix();
+    let range = all::extents(inode, file.generation).prefix();
     read.each(range, Direction::Up, |key, row: ExtentRow| {
         if let Key::Extent { offset, .. } = key {
             let extent = row.at(offset);
@@ -213,7 +257,7 @@ fn extents<R: Rows>(
             has.end = has.end.max(extent.range().end);
             has.extents += 1;
             has.stored += u64::from(extent.len);
-            failed = one_extent(pass, inode, generation, &extent);
+            failed = one_extent(pass, inode, file, &extent);
         }
         match failed.is_ok() && pass.pulse() {
             true => ControlFlow::Continue(()),
@@ -226,7 +270,7 @@ fn extents<R: Rows>(
 fn one_extent<R: Rows>(
     pass: &mut Pass<'_, R>,
     inode: InodeId,
-    generation: u32,
+    file: &InodeRow,
     extent: &Extent,
 ) -> Result<(), Damage> {
     let block = pass.read.row::<BlockRow>(extent.block)?;
@@ -246,7 +290,14 @@ fn one_extent<R: Rows>(
             extent.len
         )
     });
-    let offset = extent.file_offset;
+    let wants_fewer = |block: BlockRow| block.wants.and(Wants::of(file.policy)) != block.wants;
+    if block.is_some_and(wants_fewer) && pass.wanting.len() <= FAULTS_MAX {
+        pass.wanting.insert(extent.block);
+    }
+    if !pass.unmatched.contains(inode) {
+        return Ok(());
+    }
+    let (generation, offset) = (file.generation, extent.file_offset);
     let reverse = pass
         .read
         .row::<UseRow>(use_of(Map { inode, generation }, extent))?;
@@ -275,9 +326,6 @@ fn attributes<R: Rows>(
     row: &InodeRow,
     has: &mut Has,
 ) -> Result<(), Damage> {
-    if row.xattrs == 0 && !pass.read.any(all::xattrs(inode).prefix())? {
-        return Ok(());
-    }
     let read = pass.read;
     read.each(
         all::xattrs(inode).prefix(),

@@ -3,7 +3,7 @@
 use super::fix::Fix;
 
 /// Maximum faults in one report.
-const FAULTS_MAX: usize = 1000;
+pub(super) const FAULTS_MAX: usize = 1000;
 
 /// One inconsistency in the tables.
 #[derive(Clone, PartialEq, Eq, Debug)]

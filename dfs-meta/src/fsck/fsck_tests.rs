@@ -9,6 +9,8 @@ mod contradiction_tests;
 mod damages;
 #[path = "fix_tests.rs"]
 mod fix_tests;
+#[path = "locality_tests.rs"]
+mod locality_tests;
 
 use super::{Ended, audit};
 use crate::{

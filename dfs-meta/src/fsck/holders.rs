@@ -8,6 +8,7 @@ use crate::{
     policy,
     quota::account,
     tables::{
+        damage::Damage,
         key::{Key, all},
         rows::{
             Counted, InodeRow, OpenRow, PolicyRow, QuotaRow, SessionRow, TotalsRow, UncountedRow,
@@ -16,14 +17,13 @@ use crate::{
     },
 };
 use dfs_proto::id::InodeId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// Sums collected during the pass. Handles, quotas and uncounted directories are few enough to fit
-/// in memory.
+/// Sums collected during the pass. Handles and quotas are few enough to fit in memory.
 #[derive(Default)]
 pub(super) struct Seen {
     opens: BTreeMap<InodeId, u32>,
-    uncounted: BTreeSet<InodeId>,
+    is_counting: bool,
     /// Usage by the quota that each inode references directly.
     quotas: BTreeMap<InodeId, Counted>,
     totals: TotalsRow,
@@ -48,18 +48,13 @@ impl Seen {
             }
             Ok(())
         })?;
-        pass.each(all::uncounted(), |_, key, _: UncountedRow| {
-            if let Key::Uncounted(directory) = key {
-                seen.uncounted.insert(directory);
-            }
-            Ok(())
-        })?;
+        seen.is_counting = pass.read.any(all::uncounted().prefix())?;
         Ok(seen)
     }
 
     /// Whether the background count has finished.
     pub(super) fn all_counted(&self) -> bool {
-        self.uncounted.is_empty()
+        !self.is_counting
     }
 
     /// Returns the number of sessions that hold an inode open.
@@ -68,9 +63,14 @@ impl Seen {
     }
 
     /// Adds an inode's recorded usage to the sums.
-    pub(super) fn inode(&mut self, inode: InodeId, row: &InodeRow) {
+    pub(super) fn inode(
+        &mut self,
+        read: &impl Rows,
+        inode: InodeId,
+        row: &InodeRow,
+    ) -> Result<(), Damage> {
         if row.links == 0 && row.opens == 0 {
-            return;
+            return Ok(());
         }
         self.totals.inodes += 1;
         self.totals.stored = self.totals.stored.saturating_add(row.stored);
@@ -78,8 +78,9 @@ impl Seen {
             let sum = self.quotas.entry(quota).or_default();
             sum.inodes += 1;
             sum.bytes = sum.bytes.saturating_add(row.stored);
-            sum.uncounted += u64::from(self.uncounted.contains(&inode));
+            sum.uncounted += u64::from(self.is_counting && read.has::<UncountedRow>(inode)?);
         }
+        Ok(())
     }
 }
 
@@ -181,13 +182,14 @@ fn quotas<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), Ended> {
         }
         Ok(())
     })?;
-    for directory in &seen.uncounted {
-        let there = pass.read.has::<InodeRow>(*directory).map_err(Ended::from)?;
-        if !there {
+    pass.each(all::uncounted(), |pass, key, _: UncountedRow| {
+        if let Key::Uncounted(directory) = key
+            && !pass.read.has::<InodeRow>(directory)?
+        {
             pass.dangling = true;
             let what = format!("directory {directory} awaits counting but does not exist");
-            pass.faults.add(what, Some(Fix::Uncounted(*directory)));
+            pass.faults.add(what, Some(Fix::Uncounted(directory)));
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }

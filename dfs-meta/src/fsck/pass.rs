@@ -1,14 +1,14 @@
 //! The audit's cancellable scan over the rows, one kind at a time.
 
-use super::{faults::Faults, fix::Fix};
+use super::{balance::Suspects, faults::Faults, fix::Fix};
 use crate::tables::{
     damage::Damage,
     key::{Key, KeyBytes, KeyRange},
     row::Row,
     txn::{Direction, Rows},
 };
-use dfs_proto::id::InodeId;
-use std::ops::ControlFlow;
+use dfs_proto::id::{BlockId, InodeId};
+use std::{collections::BTreeSet, ops::ControlFlow};
 
 /// Rows between two checks for cancellation.
 const PULSE: u64 = 1024;
@@ -32,6 +32,12 @@ pub(super) struct Pass<'a, R> {
     pub(super) unruled: Vec<(usize, InodeId)>,
     /// Whether a recount of directories would follow a dangling reference.
     pub(super) dangling: bool,
+    /// The files whose extents and reverse rows may differ.
+    pub(super) unmatched: Suspects,
+    /// Blocks that want fewer copies than one of their files; enough of them to fill the report.
+    pub(super) wanting: BTreeSet<BlockId>,
+    /// The extents that no inode has accounted for yet.
+    pub(super) unclaimed: u64,
     rows: u64,
     proceed: &'a mut dyn FnMut(u64) -> bool,
     stopped: bool,
@@ -45,6 +51,9 @@ impl<'a, R: Rows> Pass<'a, R> {
             faults: Faults::default(),
             unruled: Vec::new(),
             dangling: false,
+            unmatched: Suspects::default(),
+            wanting: BTreeSet::new(),
+            unclaimed: 0,
             rows: 0,
             proceed,
             stopped: false,
@@ -55,11 +64,25 @@ impl<'a, R: Rows> Pass<'a, R> {
     pub(super) fn each<W: Row>(
         &mut self,
         beginning: KeyBytes,
-        mut with: impl FnMut(&mut Self, Key<'_>, W) -> Result<(), Damage>,
+        with: impl FnMut(&mut Self, Key<'_>, W) -> Result<(), Damage>,
     ) -> Result<(), Ended> {
+        self.within(beginning.prefix(), with)?;
+        if self.stopped {
+            Err(Ended::Stopped)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Calls `with` for each row of a range. A cancellation ends it early, and the enclosing or next scan reports that.
+    pub(super) fn within<W: Row>(
+        &mut self,
+        range: KeyRange,
+        mut with: impl FnMut(&mut Self, Key<'_>, W) -> Result<(), Damage>,
+    ) -> Result<(), Damage> {
         let mut failed = None;
         let read = self.read;
-        read.each(beginning.prefix(), Direction::Up, |key, row: W| {
+        read.each(range, Direction::Up, |key, row: W| {
             if let Err(damage) = with(self, key, row) {
                 failed = Some(damage);
             }
@@ -68,11 +91,7 @@ impl<'a, R: Rows> Pass<'a, R> {
                 false => ControlFlow::Break(()),
             }
         })?;
-        match failed {
-            Some(damage) => Err(damage.into()),
-            None if self.stopped => Err(Ended::Stopped),
-            None => Ok(()),
-        }
+        failed.map_or(Ok(()), Err)
     }
 
     /// Calls `with` on the first key of each owner of rows under the prefix `beginning`. `with`

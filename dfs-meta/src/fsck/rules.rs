@@ -6,6 +6,7 @@ use super::{
     fix::Fix,
     holders, names,
     pass::{Ended, Pass},
+    reverse,
 };
 use crate::{cold, history, identity, tables::txn::Rows};
 
@@ -15,6 +16,7 @@ pub fn audit<R: Rows>(read: &R, proceed: &mut dyn FnMut(u64) -> bool) -> Result<
     let mut pass = Pass::new(read, proceed);
     let mut seen = holders::Seen::load(&mut pass)?;
     let named = names::check(&mut pass)?;
+    pass.unmatched = reverse::suspects(&mut pass)?;
     bytes::check(&mut pass, &mut seen, &named)?;
     blocks::check(&mut pass, &mut seen)?;
     holders::check(&mut pass, &seen)?;

@@ -1,14 +1,16 @@
 //! Audits directory entries against listing rows, inodes and entry counts, and checks that
 //! directories form one tree.
 //!
+//! These passes run only if `survey` has suspects, and look up only their inodes.
 //! Fixes that depend on an inode's number of names are chosen afterwards, in `links`.
 
 use super::{
-    balance::Balance,
     links::{self, Named, Undecided, is_dangling, names_wanted},
+    survey::{self, Rooted},
 };
 use crate::{
     fsck::{
+        balance::Balance,
         fix::Fix,
         pass::{Ended, Pass},
     },
@@ -20,11 +22,7 @@ use crate::{
         txn::Rows,
     },
 };
-use dfs_proto::{id::InodeId, name::Name};
-use std::collections::HashSet;
-
-/// Maximum directories cached as reachable from the root.
-const BELOW_MAX: usize = 1 << 20;
+use dfs_proto::{attr::FileKind, id::InodeId, name::Name};
 
 /// The actual counts of one directory.
 #[derive(Default)]
@@ -34,23 +32,26 @@ struct Entries {
 }
 
 pub(in crate::fsck) fn check<R: Rows>(pass: &mut Pass<'_, R>) -> Result<Named, Ended> {
+    // Until the background count ends, directories may still have their earlier quota or policy.
+    let all_counted = !pass.read.any(all::uncounted().prefix())?;
+    let Some(suspects) = survey::suspects(pass, all_counted)? else {
+        return Ok(Named::default());
+    };
     let mut balance = Balance::new();
-    let mut below = HashSet::from([InodeId::ROOT]);
+    let mut rooted = Rooted::default();
     pass.each(all::inodes(), |pass, key, row: InodeRow| {
         let Key::Inode(inode) = key else {
             return Ok(());
         };
         balance.add(inode, -names_wanted(inode, &row));
         if row.is_directory() && row.links > 0 {
-            is_below_root(pass, &mut below, inode)?;
+            let is_below = rooted.reaches(pass.read, inode)?;
+            pass.faults.unless(is_below, || {
+                format!("directory {inode} is not below the root")
+            });
         }
         Ok(())
     })?;
-    // Until the background count ends, directories may still have their earlier quota or policy.
-    let all_counted = !pass
-        .read
-        .any(all::uncounted().prefix())
-        .map_err(Ended::from)?;
     let mut at: Option<(InodeId, Entries)> = None;
     let mut undecided = Undecided::default();
     pass.each(all::dirents(), |pass, key, row: DirentRow| {
@@ -62,7 +63,13 @@ pub(in crate::fsck) fn check<R: Rows>(pass: &mut Pass<'_, R>) -> Result<Named, E
             end_directory(pass, at.take())?;
             at = Some((parent, Entries::default()));
         }
-        let is_directory = entry(pass, &mut undecided, (parent, name), row, all_counted)?;
+        let is_directory = match suspects.contains(row.inode) {
+            true => entry(pass, &mut undecided, (parent, name), row, all_counted)?,
+            false => {
+                let listed = pass.read.row::<ListingRow>((parent, row.cookie))?;
+                listed.is_some_and(|listed| listed.kind == FileKind::Directory)
+            }
+        };
         if let Some((_, entries)) = &mut at {
             entries.entries += 1;
             entries.subdirectories += u32::from(is_directory);
@@ -72,34 +79,9 @@ pub(in crate::fsck) fn check<R: Rows>(pass: &mut Pass<'_, R>) -> Result<Named, E
     end_directory(pass, at)?;
     empty_directories(pass)?;
     listings(pass, &mut undecided)?;
-    let named = Named::count(pass, balance.suspects())?;
+    let named = Named::count(pass, balance.suspects(), &undecided)?;
     links::check(pass, &named, undecided)?;
     Ok(named)
-}
-
-fn is_below_root<R: Rows>(
-    pass: &mut Pass<'_, R>,
-    below: &mut HashSet<InodeId>,
-    directory: InodeId,
-) -> Result<(), Damage> {
-    let mut way = HashSet::new();
-    let mut at = directory;
-    while !below.contains(&at) {
-        let row = pass.read.row::<InodeRow>(at)?;
-        let parent = row.filter(InodeRow::is_directory).map(|row| row.parent);
-        match parent {
-            Some(parent) if way.insert(at) => at = parent,
-            _ => {
-                let what = format!("directory {directory} is not below the root");
-                pass.faults.add(what, None);
-                return Ok(());
-            }
-        }
-    }
-    if below.len() < BELOW_MAX {
-        below.extend(way);
-    }
-    Ok(())
 }
 
 /// Checks an entry against its listing row and inode. Returns whether it is a directory.

@@ -2,9 +2,10 @@
 //!
 //! A lost entry is restored from its listing row. An inode with no name left moves to `lost+found`.
 
-use super::balance::Suspects;
 use crate::{
     fsck::{
+        balance::Suspects,
+        faults::FAULTS_MAX,
         fix::Fix,
         pass::{Ended, Pass},
     },
@@ -28,6 +29,7 @@ pub(super) struct Undecided {
 }
 
 /// The number of names of each inode.
+#[derive(Default)]
 pub(in crate::fsck) struct Named {
     suspects: Option<Suspects>,
     names: BTreeMap<InodeId, u32>,
@@ -53,10 +55,15 @@ impl Named {
     /// Counts every name of the suspects.
     pub(super) fn count<R: Rows>(
         pass: &mut Pass<'_, R>,
-        suspects: Option<Suspects>,
+        mut suspects: Option<Suspects>,
+        undecided: &Undecided,
     ) -> Result<Named, Ended> {
         let mut names: BTreeMap<InodeId, u32> = BTreeMap::new();
-        if let Some(suspects) = &suspects {
+        if let Some(suspects) = &mut suspects {
+            // Each bucket has a fault. More than fill the report would only cost memory.
+            let parents = undecided.parents.iter().map(|(_, directory, _)| *directory);
+            let listed = undecided.listings.iter().map(|(.., row)| row.inode);
+            suspects.narrow(FAULTS_MAX + 1, parents.chain(listed));
             pass.each(all::dirents(), |_, _, row: DirentRow| {
                 if suspects.contains(row.inode) {
                     *names.entry(row.inode).or_default() += 1;
