@@ -1,6 +1,7 @@
 //! Client of the master's admin service: connects with a deadline, sends requests, resolves paths.
 
 pub(crate) mod leader;
+pub(crate) mod patience;
 
 use crate::{
     args,
@@ -10,7 +11,7 @@ use crate::{
     place::{self, Masters, Place},
     text::printable,
 };
-use dfs_proto::service::Hindrances;
+use dfs_proto::service::{Hindrances, User};
 use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
@@ -21,12 +22,12 @@ use dfs_proto::{
 use dfs_proto::{
     id::MinionId,
     service::{Condition, Fleet, LastCopies, MachineStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
-    wire::{MACHINES_REVISION, UPKEEP_REVISION},
+    wire::{MACHINES_REVISION, SIZE_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
 use nix::{
     errno::Errno,
-    unistd::{AccessFlags, access},
+    unistd::{AccessFlags, Gid, access, getegid, geteuid, getgroups},
 };
 use std::{path::Path, time::Duration};
 use tarpc::client::RpcError;
@@ -52,6 +53,7 @@ macro_rules! ask {
     };
 }
 pub(crate) use ask;
+pub(crate) use patience::ask_patiently;
 
 /// Returns `None` for a call that this identity may not make, or that an earlier build lacks.
 pub(crate) fn if_offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
@@ -236,6 +238,11 @@ impl Admin {
         self.revision >= UPKEEP_REVISION
     }
 
+    /// Whether the leader has the calls of revision 10.
+    pub(crate) fn has_long_jobs(&self) -> bool {
+        self.revision >= SIZE_REVISION
+    }
+
     /// Rejects the calls of revision 8 for an earlier master, which would close the link.
     pub(crate) fn require_upkeep(&self) -> Result<(), Failure> {
         let earlier = || "the leading master runs an earlier build; upgrade it first".to_owned();
@@ -375,7 +382,7 @@ impl Admin {
         let mut quotas = Vec::new();
         let mut after = InodeId(0);
         loop {
-            let page = ask!(self, "quotas", quotas(after, QUOTAS_PER_ANSWER_MAX)).await?;
+            let page = ask_patiently!(self, "quotas", quotas(after, QUOTAS_PER_ANSWER_MAX)).await?;
             let Some(last) = page.last() else { break };
             after = last.directory;
             quotas.extend(page);
@@ -389,7 +396,8 @@ impl Admin {
         let mut policies: Vec<PolicyStatus> = Vec::new();
         loop {
             let after = policies.last().map_or(InodeId(0), |last| last.directory);
-            let page = ask!(self, "policies", policies(after, POLICIES_PER_ANSWER_MAX)).await?;
+            let page =
+                ask_patiently!(self, "policies", policies(after, POLICIES_PER_ANSWER_MAX)).await?;
             if page.is_empty() {
                 policies.sort_by(|a, b| a.path.cmp(&b.path));
                 return Ok(policies);
@@ -501,6 +509,16 @@ impl Admin {
                 asked: self.masters.because.clone(),
             }),
         }
+    }
+}
+
+/// The credentials of this process.
+pub(crate) fn this_user() -> User {
+    let groups = getgroups().unwrap_or_default();
+    User {
+        uid: geteuid().as_raw(),
+        gid: getegid().as_raw(),
+        groups: groups.into_iter().map(Gid::as_raw).collect(),
     }
 }
 

@@ -131,6 +131,7 @@ async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(
         Command::Status(args) => status::run(args, out).await,
         Command::Top(args) => top::run(args, out).await,
         Command::Ls(args) => files::ls::run(args, out).await,
+        Command::Du(args) => files::du::run(args, out).await,
         Command::Stat(args) => files::stat::run(args, out).await,
         Command::Locate(args) => files::locate::run(args, out).await,
         Command::Why(args) => why::run(args, out).await,

@@ -27,3 +27,4 @@ pub mod replies;
 pub mod tables;
 #[cfg(test)]
 mod tests;
+pub mod usage;

@@ -163,7 +163,7 @@ const LAYERS: &[(&str, Layers)] = &[
                 2,
                 &[
                     "command", "operate", "late", "reader", "replies", "fsck", "oracle", "apply",
-                    "bench",
+                    "bench", "usage",
                 ],
             ),
             (3, &["lib", "hostile", "tests"]),

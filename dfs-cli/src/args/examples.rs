@@ -98,6 +98,14 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "List a directory without a mount.",
     ),
     (
+        "dfs du /mnt/dfs",
+        "Show which directories fill the cluster.",
+    ),
+    (
+        "dfs du /mnt/dfs/scratch --by owner",
+        "Show which users fill a directory.",
+    ),
+    (
         "dfs locate /mnt/dfs/report.pdf",
         "Show the minions that store a file.",
     ),

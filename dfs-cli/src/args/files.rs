@@ -1,7 +1,7 @@
 //! Arguments of the commands about files and directories.
 
 use super::{master::Master, trust::Listing};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use dfs_host::settings::{UnitError, parse_bytes};
 use std::{num::ParseIntError, path::PathBuf};
 
@@ -42,6 +42,35 @@ pub(crate) struct Shown {
     pub(crate) json: bool,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct Du {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// Path below a mount or, with --master or DFS_MASTER, absolute in the file system
+    #[arg(default_value = ".")]
+    pub(crate) path: PathBuf,
+
+    /// The subject of each line
+    #[arg(long, value_name = "KIND", default_value = "directory")]
+    pub(crate) by: Grouping,
+
+    /// Show and sort by the lengths of files, including their holes
+    #[arg(long)]
+    pub(crate) apparent_size: bool,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// The lines of `dfs du`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Grouping {
+    Directory,
+    Owner,
+}
+
 /// Subcommands of `dfs quota`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
@@ -67,6 +96,10 @@ pub(crate) struct QuotaSet {
     /// Maximum files, directories and links in the tree, including its root; `none` for no limit
     #[arg(long, value_name = "NUMBER", value_parser = parse_count)]
     pub(crate) inodes: Option<Limit>,
+
+    /// Return while the master still passes the rule on to existing files
+    #[arg(long)]
+    pub(crate) no_wait: bool,
 }
 
 /// Subcommands of `dfs policy`.
@@ -101,6 +134,10 @@ pub(crate) struct PolicySet {
     /// When these files are compressed and erasure-coded: `never` (also reverses it), `now` or `auto`
     #[arg(long, value_name = "WHEN", value_parser = super::cold::parse_rule)]
     pub(crate) cold: Option<dfs_proto::service::ColdRule>,
+
+    /// Return while the master still passes the rule on to existing files
+    #[arg(long)]
+    pub(crate) no_wait: bool,
 }
 
 /// A limit, or none.

@@ -28,7 +28,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
         "Undo",
         &["undo", "history", "diff", "clone", "snapshot", "forget"],
     ),
-    ("Manage space", &["quota", "policy", "cold"]),
+    ("Manage space", &["du", "quota", "policy", "cold"]),
     (
         "Check and recover",
         &["check", "offsite", "backup", "restore"],

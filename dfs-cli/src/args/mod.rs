@@ -25,7 +25,7 @@ pub(crate) use cluster::{
 };
 pub(crate) use cold::Cold;
 pub(crate) use examples::{Example, examples_of};
-pub(crate) use files::{Limit, Ls, Named, Policy, PolicySet, Quota, QuotaSet, Shown};
+pub(crate) use files::{Du, Grouping, Limit, Ls, Named, Policy, PolicySet, Quota, QuotaSet, Shown};
 pub(crate) use history::{
     CloneTree, Diff, History, Snapshot, SnapshotCreate, SnapshotRemove, Undo,
 };
@@ -153,6 +153,12 @@ pub(crate) enum Command {
     /// Verify metadata and replicas, and optionally repair faults
     #[command(after_help = CHECK_EXIT_CODES)]
     Check(Check),
+    /// Sum the bytes and files of a tree by subdirectory or by owner, largest first
+    ///
+    /// The master walks the tree with your permissions. Bytes are those of one copy, without holes and
+    /// snapshots, and a file with several names counts once. The line `.` has the directory's own files.
+    /// Unreadable directories are named and left out, and the exit code is then 1.
+    Du(Du),
     /// Limit the bytes and inodes in a directory tree
     #[command(subcommand)]
     Quota(Quota),

@@ -2,7 +2,7 @@
 //! place once it is complete, verified by checksum and synced.
 
 use crate::{
-    admin::{Admin, ask},
+    admin::{Admin, ask_patiently},
     args,
     failure::{Failure, machine},
 };
@@ -19,7 +19,10 @@ use std::{
     time::Duration,
 };
 
-/// Timeout for one part of a backup. The first part waits for a checkpoint.
+/// The bytes between two syncs. One sync of a whole backup would stall a master's log on the same disk.
+const SYNC_BYTES: u64 = 32 << 20;
+
+/// The longest silence of the master, whose answers may queue behind a part on a slow link.
 const PART_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Writes one backup to a new file, whose path is absolute.
@@ -65,7 +68,7 @@ async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
     // The master streams the snapshot, so its size is unknown until the end.
     let progress = Progress::begin("receiving the backup", Unit::Bytes, None);
     loop {
-        let reply = ask!(admin, "the backup", backup(at), PART_TIMEOUT).await?;
+        let reply = ask_patiently!(admin, "the backup", backup(at), PART_TIMEOUT).await?;
         let part = reply.part;
         let bytes = &part.bytes.0;
         file.write_all(bytes)
@@ -73,6 +76,10 @@ async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
         sum.take(bytes);
         let next = part.at.offset + bytes.len() as u64;
         progress.at(next);
+        if next / SYNC_BYTES > part.at.offset / SYNC_BYTES {
+            file.sync_data()
+                .map_err(machine(format!("write {}", to.display())))?;
+        }
         if part.last {
             let damaged = "checksum mismatch in the received backup; try again";
             if !sum.is_whole() {

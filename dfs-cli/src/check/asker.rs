@@ -1,7 +1,7 @@
 //! Master connection for `dfs check` that reconnects and retries across a master restart.
 
 use crate::{
-    admin::{Admin, ask},
+    admin::{Admin, ask_patiently},
     args,
     failure::Failure,
     place,
@@ -49,7 +49,8 @@ impl Asker<'_> {
 
     /// Returns the records of the given blocks, omitting unknown blocks.
     pub(super) async fn records(&mut self, ids: &[BlockId]) -> Result<Vec<BlockRecord>, Failure> {
-        let call = async |admin: &Admin| ask!(admin, "blocks", blocks_of(ids.to_vec())).await;
+        let call =
+            async |admin: &Admin| ask_patiently!(admin, "blocks", blocks_of(ids.to_vec())).await;
         self.ask(call).await
     }
 }

@@ -7,7 +7,7 @@ use super::{
     minions::Minions,
 };
 use crate::{
-    admin::{ask, if_offered},
+    admin::{ask_patiently, if_offered},
     failure::Failure,
 };
 use dfs_host::progress::{Progress, Unit};
@@ -74,7 +74,8 @@ impl Blocks<'_> {
         let mut after = BlockId(0);
         loop {
             let most = BLOCKS_PER_ANSWER_MAX;
-            let page = asker.ask(async |admin| ask!(admin, "blocks", blocks(after, most)).await);
+            let page =
+                asker.ask(async |admin| ask_patiently!(admin, "blocks", blocks(after, most)).await);
             let page = page.await?;
             let Some(last) = page.last() else { break };
             after = last.block;

@@ -10,16 +10,14 @@ use super::{
     tables,
 };
 use crate::{
-    admin::ask,
+    admin::ask_patiently,
     args,
     failure::{Failure, machine},
     text::printable,
 };
+use dfs_host::progress::{Progress, Unit};
 use dfs_proto::{id::InodeId, service::INODES_PER_QUESTION_MAX};
-use std::{collections::BTreeSet, io::Write, time::Duration};
-
-/// Timeout for a path search, which scans the whole namespace.
-const PATHS_TIMEOUT: Duration = Duration::from_secs(90);
+use std::{collections::BTreeSet, io::Write};
 
 /// Maximum number of files whose paths are resolved. Each request scans the whole namespace.
 const PATHS_MAX: usize = 4096;
@@ -78,7 +76,8 @@ async fn paths(asker: &Asker<'_>, faults: impl Iterator<Item = &Fault>) -> Paths
     let mut paths = Paths::new();
     for part in inodes.chunks(INODES_PER_QUESTION_MAX as usize) {
         let (admin, part) = (&asker.admin, part.to_vec());
-        let call = ask!(admin, "the paths", paths_of(part), PATHS_TIMEOUT);
+        let _progress = Progress::begin("searching the paths of files", Unit::Time, None);
+        let call = ask_patiently!(admin, "the paths", paths_of(part));
         let Ok(found) = call.await else { break };
         paths.extend(found.iter().map(|(inode, path)| (*inode, printable(path))));
     }

@@ -5,7 +5,7 @@ use super::{
     blocks::{Blocks, Suspects, suspect},
     judge::{Fault, FaultKind, Paths},
 };
-use crate::{admin::ask, failure::Failure};
+use crate::{admin::ask_patiently, failure::Failure};
 use dfs_host::progress::{Progress, Unit};
 use dfs_proto::{
     id::{BlockId, MinionId},
@@ -54,7 +54,7 @@ async fn report_bad(asker: &mut Asker<'_>, faults: &[&Fault]) -> Result<(), Fail
         .collect();
     for part in bad.chunks(BLOCKS_PER_ANSWER_MAX as usize) {
         asker
-            .ask(async |admin| ask!(admin, "bad replicas", heal(part.to_vec())).await)
+            .ask(async |admin| ask_patiently!(admin, "bad replicas", heal(part.to_vec())).await)
             .await?;
     }
     Ok(())
@@ -71,7 +71,7 @@ async fn drop_strays(
         if let Some(held) = blocks.minions.measure(minion, fault.block).await {
             let what = format!("minion {minion}");
             asker
-                .ask(async |admin| ask!(admin, &what, compare(minion, vec![held])).await)
+                .ask(async |admin| ask_patiently!(admin, &what, compare(minion, vec![held])).await)
                 .await?;
         }
     }

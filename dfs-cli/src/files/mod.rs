@@ -2,6 +2,8 @@
 
 pub(crate) mod attr;
 pub(crate) mod cold;
+pub(crate) mod du;
+mod job;
 pub(crate) mod locate;
 pub(crate) mod ls;
 pub(crate) mod policy;

@@ -1,8 +1,8 @@
 //! `dfs policy`: sets, shows and removes the policies of directory trees: copies, snapshots and coding.
 
-use super::cold;
+use super::{cold, job::Job};
 use crate::{
-    admin::{Admin, PAGE_TIMEOUT, ask, if_offered},
+    admin::{Admin, ask, ask_patiently, if_offered},
     args,
     failure::{Failure, machine},
     place::Place,
@@ -56,22 +56,34 @@ async fn set(args: &args::PolicySet, out: &mut dyn Write) -> Result<(), Failure>
             ),
         )?;
     }
-    let Some(wanted) = args.copies else {
+    if let Some(wanted) = args.copies {
+        let least = args.copies_min.unwrap_or(wanted.min(2));
+        let copies = Copies { wanted, least };
+        ask_patiently!(admin, &path, set_policy(attr.inode, Some(copies))).await?;
+    }
+    let mut job = Job::new(admin, place, &args.named.master);
+    if !args.no_wait && (args.copies.is_some() || args.snapshots.is_some()) {
+        job.watch("updating files", propagated).await?;
+    }
+    if args.copies.is_none() {
         return Ok(());
-    };
-    let least = args.copies_min.unwrap_or(wanted.min(2));
-    let copies = Copies { wanted, least };
-    ask!(admin, &path, set_policy(attr.inode, Some(copies))).await?;
-    let all = admin.policies().await?;
+    }
+    let all = job.poll(Admin::policies).await?;
     let own = all.into_iter().filter(|one| one.directory == attr.inode);
     print(&own.collect::<Vec<_>>(), out)
 }
 
+/// The progress of the master's propagation, if one runs and the master reports it.
+async fn propagated(admin: &Admin) -> Result<Option<u64>, Failure> {
+    if !admin.has_long_jobs() {
+        return Ok(None);
+    }
+    Ok(if_offered(ask!(admin, "policies", propagated()).await)?.flatten())
+}
+
 async fn exclude(admin: &Admin, path: &str, attr: &Attr, is_excluded: bool) -> Result<(), Failure> {
     admin.require_recent(path)?;
-    // The master first waits for the mounts.
-    let (inode, timeout) = (attr.inode, 3 * PAGE_TIMEOUT);
-    ask!(admin, path, set_exclusion(inode, is_excluded), timeout).await
+    ask_patiently!(admin, path, set_exclusion(attr.inode, is_excluded)).await
 }
 
 /// The directories with `--snapshots none`. An earlier master has none.
@@ -213,7 +225,7 @@ fn list_json(copies: &[PolicyStatus], excluded: &[Vec<u8>], rules: &[Rule]) -> V
 async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, place, attr) = Admin::of_file(&args.master, &args.path).await?;
     let path = printable(&place.path);
-    let removed = ask!(admin, &path, set_policy(attr.inode, None)).await;
+    let removed = ask_patiently!(admin, &path, set_policy(attr.inode, None)).await;
     let is_excluded = exclusions(&admin).await?.contains(&place.path);
     let has_rule = cold::rules(&admin)
         .await?

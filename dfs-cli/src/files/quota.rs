@@ -1,7 +1,8 @@
 //! `dfs quota`: sets, shows and removes the byte and inode limits of directory trees.
 
+use super::job::Job;
 use crate::{
-    admin::{Admin, ask},
+    admin::{Admin, ask_patiently},
     args,
     failure::{Failure, machine},
     text::{self, Table, printable, thousands, verbatim},
@@ -28,8 +29,9 @@ async fn find(args: &args::Named) -> Result<(Admin, InodeId, String), Failure> {
 }
 
 async fn set(args: &args::QuotaSet, out: &mut dyn Write) -> Result<(), Failure> {
-    let (admin, directory, path) = find(&args.named).await?;
-    let around = ask!(admin, "quotas", quotas_of(directory)).await?;
+    let (admin, place, attr) = Admin::of_file(&args.named.master, &args.named.path).await?;
+    let (directory, path) = (attr.inode, printable(&place.path));
+    let around = ask_patiently!(admin, "quotas", quotas_of(directory)).await?;
     let own = around.iter().find(|quota| quota.directory == directory);
     let mut limits = own.map_or(Limits::default(), |own| own.limits);
     if let Some(args::Limit(bytes)) = args.bytes {
@@ -38,13 +40,28 @@ async fn set(args: &args::QuotaSet, out: &mut dyn Write) -> Result<(), Failure> 
     if let Some(args::Limit(inodes)) = args.inodes {
         limits.inodes = inodes;
     }
-    let quota = ask!(admin, &path, set_quota(directory, limits)).await?;
+    let mut quota = ask_patiently!(admin, &path, set_quota(directory, limits)).await?;
+    if quota.counting && !args.no_wait {
+        let counted = async |admin: &Admin| {
+            let around = ask_patiently!(admin, &path, quotas_of(directory)).await?;
+            let own = around
+                .into_iter()
+                .find(|quota| quota.directory == directory);
+            quota = own.ok_or_else(|| {
+                Failure::Declined(format!("{path}: the quota was removed meanwhile"))
+            })?;
+            Ok(quota.counting.then_some(quota.inodes))
+        };
+        Job::new(admin, place, &args.named.master)
+            .watch("counting files", counted)
+            .await?;
+    }
     print(&[quota], out)
 }
 
 async fn show(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, inode, path) = find(&args.named).await?;
-    let quotas = ask!(admin, "quotas", quotas_of(inode)).await?;
+    let quotas = ask_patiently!(admin, "quotas", quotas_of(inode)).await?;
     if args.json {
         return text::print(out, quotas.iter().map(as_json).collect::<Value>());
     }
@@ -66,7 +83,7 @@ async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> 
 
 async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, directory, path) = find(args).await?;
-    ask!(admin, &path, remove_quota(directory)).await?;
+    ask_patiently!(admin, &path, remove_quota(directory)).await?;
     writeln!(out, "{path}: quota removed").map_err(machine("print"))
 }
 

@@ -1,7 +1,7 @@
 //! Resolves a path whose last name may be removed.
 
 use crate::{
-    admin::Admin,
+    admin::{Admin, this_user},
     args,
     failure::Failure,
     place::Place,
@@ -12,10 +12,9 @@ use dfs_proto::{
     error::FsError,
     mount::SNAPDIR,
     name::Name,
-    service::{Asker, Subject, User},
+    service::{Asker, Subject},
     time::Timestamp,
 };
-use nix::unistd::{Gid, getegid, geteuid, getgroups};
 use std::{os::unix::ffi::OsStrExt, path::Path};
 
 /// A path in the present tree.
@@ -138,13 +137,8 @@ impl Target {
             .names
             .len()
             .saturating_sub(self.below.len() + usize::from(subject.name.is_some()));
-        let groups = getgroups().unwrap_or_default();
         Asker {
-            user: User {
-                uid: geteuid().as_raw(),
-                gid: getegid().as_raw(),
-                groups: groups.into_iter().map(Gid::as_raw).collect(),
-            },
+            user: this_user(),
             path: self.names[..depth].to_vec(),
             ..Asker::privileged()
         }

@@ -1,6 +1,9 @@
 //! Serves `dfs check`: lists block records, and repairs bad replicas.
 
-use crate::repair::{Repair, missing};
+use crate::{
+    leadership::paths::scan,
+    repair::{Repair, missing},
+};
 use dfs_meta::{
     cold::{form, stripes},
     command::ReplicaNews,
@@ -15,11 +18,10 @@ use dfs_proto::{
     service::{BLOCKS_PER_ANSWER_MAX, BlockRecord, HELD_PER_ANSWER_MAX, ReplicaRecord, Standing},
     session::BadReplica,
 };
+use std::sync::Arc;
 
 /// Maximum files listed per block.
 const INODES: usize = 4;
-/// Blocks between two yields to other tasks.
-const AT_ONCE: usize = 16;
 
 fn many(what: &str, most: u32) -> FsError {
     FsError::Invalid(format!("too many {what} at once: the limit is {most}"))
@@ -27,18 +29,20 @@ fn many(what: &str, most: u32) -> FsError {
 
 /// A page of all blocks, and then of all shards.
 pub(crate) async fn blocks(
-    repair: &Repair,
+    repair: &Arc<Repair>,
     after: BlockId,
     limit: u32,
 ) -> Result<Vec<BlockRecord>, FsError> {
+    let shared = Arc::clone(repair);
+    scan(repair, move |_| page(&shared, after, limit)).await
+}
+
+fn page(repair: &Repair, after: BlockId, limit: u32) -> Result<Vec<BlockRecord>, FsError> {
     let limit = usize::try_from(limit.min(BLOCKS_PER_ANSWER_MAX)).expect("few");
     let page = repair.reader.blocks(after, limit)?;
     let mut records = Vec::with_capacity(page.len());
-    for (n, (block, row)) in page.into_iter().enumerate() {
+    for (block, row) in page {
         records.push(record(repair, block, &row)?);
-        if n % AT_ONCE == 0 {
-            tokio::task::yield_now().await;
-        }
     }
     if records.len() < limit {
         let from = StripeId::around(if after.is_shard() { after } else { BlockId(0) });
@@ -98,14 +102,19 @@ fn replica_records(
 
 /// The records of these blocks, omitting missing ones.
 pub(crate) async fn blocks_of(
-    repair: &Repair,
+    repair: &Arc<Repair>,
     blocks: Vec<BlockId>,
 ) -> Result<Vec<BlockRecord>, FsError> {
     if blocks.len() > BLOCKS_PER_ANSWER_MAX as usize {
         return Err(many("blocks", BLOCKS_PER_ANSWER_MAX));
     }
+    let shared = Arc::clone(repair);
+    scan(repair, move |_| records(&shared, blocks)).await
+}
+
+fn records(repair: &Repair, blocks: Vec<BlockId>) -> Result<Vec<BlockRecord>, FsError> {
     let mut records = Vec::with_capacity(blocks.len());
-    for (n, block) in blocks.into_iter().enumerate() {
+    for block in blocks {
         if let Some((id, index)) = block.as_shard() {
             let stripe = repair.reader.view_tables().row::<StripeRow>(id)?;
             records.extend(
@@ -115,9 +124,6 @@ pub(crate) async fn blocks_of(
             );
         } else if let Some(row) = repair.reader.block(block)? {
             records.push(record(repair, block, &row)?);
-        }
-        if n % AT_ONCE == 0 {
-            tokio::task::yield_now().await;
         }
     }
     Ok(records)
@@ -157,12 +163,19 @@ fn record(repair: &Repair, block: BlockId, row: &BlockRow) -> Result<BlockRecord
     })
 }
 
+/// Brings the rows of blocks into memory, for a decision that must not interleave with other tasks.
+async fn load(repair: &Arc<Repair>, blocks: Vec<BlockId>) -> Result<(), FsError> {
+    let shared = Arc::clone(repair);
+    scan(repair, move |_| records(&shared, blocks).map(drop)).await
+}
+
 /// Schedules the repair of bad replicas, as if their minions had reported them.
-pub(crate) async fn heal(repair: &Repair, bad: Vec<BadReplica>) -> Result<(), FsError> {
+pub(crate) async fn heal(repair: &Arc<Repair>, bad: Vec<BadReplica>) -> Result<(), FsError> {
     if bad.len() > BLOCKS_PER_ANSWER_MAX as usize {
         return Err(many("replicas", BLOCKS_PER_ANSWER_MAX));
     }
     let mut news = Vec::new();
+    load(repair, bad.iter().map(|one| one.block).collect()).await?;
     repair.settled().await?;
     for one in bad {
         let BadReplica {
@@ -198,7 +211,7 @@ pub(crate) async fn heal(repair: &Repair, bad: Vec<BadReplica>) -> Result<(), Fs
 
 /// Compares a minion's replicas with the tables, except those with pending orders.
 pub(crate) async fn compare(
-    repair: &Repair,
+    repair: &Arc<Repair>,
     minion: MinionId,
     mut held: Vec<ReplicaState>,
 ) -> Result<(), FsError> {
@@ -208,6 +221,7 @@ pub(crate) async fn compare(
     if repair.minions.roster.lock().get(minion).is_none() {
         return Err(FsError::UnknownMinion(minion));
     }
+    load(repair, held.iter().map(|one| one.block).collect()).await?;
     repair.settled().await?;
     held.retain(|replica| !repair.jobs.lock().orders.waits(minion, replica.block));
     let mut news = Vec::new();

@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 
 /// A run that is not polled for this long is cancelled.
 const ABANDONED: Duration = Duration::from_secs(30);
-/// Maximum length of one pause. A run pauses for as long as it has worked.
+/// Maximum length of one pause. A run pauses for as long as it has worked beside changes.
 const REST_MAX: Duration = Duration::from_millis(20);
 
 /// One audit run.
@@ -109,13 +109,15 @@ impl Run {
     /// Audits the last checkpoint and returns the fixes. Blocks until done.
     pub fn carry_out(&self, reader: &Reader, hurry: bool) -> Vec<Fix> {
         let mut since = self.clock.monotonic();
+        let mut applied = reader.applied();
         let mut proceed = |rows| {
+            let is_alone = std::mem::replace(&mut applied, reader.applied()) == applied;
             let now = self.clock.monotonic();
             let rest = now.saturating_sub(since).min(REST_MAX);
             let mut state = self.state.lock();
             state.report.rows = rows;
             let wanted = !state.stopped && now.saturating_sub(state.asked) < ABANDONED;
-            if wanted && !hurry {
+            if wanted && !hurry && !is_alone {
                 self.over.wait_for(&mut state, rest);
             }
             since = self.clock.monotonic();

@@ -1,11 +1,12 @@
 //! Checks the tables for `dfs check`, and applies the fixes.
 
 use super::runs::{Run, Runs};
-use crate::sessions::Sessions;
+use crate::{leadership::paths::scan, sessions::Sessions};
 use dfs_host::{task, threads};
 use dfs_meta::{
     command::Act,
     fsck::{Fix, with_place},
+    reader::Reader,
 };
 use dfs_proto::{
     error::FsError,
@@ -15,6 +16,8 @@ use std::{sync::Arc, time::Duration};
 
 /// Maximum fixes in one command.
 const FIXES: usize = 256;
+/// The rows that an audit reads for a typical inode: itself twice, its name twice, and its content.
+const ROWS_PER_INODE: u64 = 6;
 /// Maximum duration of a progress poll.
 const HANG: Duration = Duration::from_secs(1);
 
@@ -30,7 +33,7 @@ pub(crate) async fn tables(
         })?,
         None => {
             let totals = sessions.reader.totals()?;
-            let of = totals.inodes + totals.blocks;
+            let of = ROWS_PER_INODE * totals.inodes + totals.blocks;
             let (run, fresh) = runs.begin(of, &sessions.host.clock, wish.repair);
             if fresh {
                 task::spawn(carry_out(Arc::clone(sessions), Arc::clone(&run), wish));
@@ -72,14 +75,17 @@ async fn check_and_fix(
 
 /// Recalls the affected leases, then applies the fixes that are still valid.
 async fn fix(sessions: &Sessions, part: &[Fix]) -> Result<(), FsError> {
-    let touched = || {
-        let (view, mut touched) = (sessions.reader.view_tables(), Vec::new());
+    let touched = |reader: &Reader, part: &[Fix]| {
+        let (view, mut touched) = (reader.view_tables(), Vec::new());
         for fix in part {
             touched.extend(fix.touches(&view)?);
         }
         Ok(touched)
     };
+    // The recall repeats these reads on the runtime's thread, and must find the rows in memory.
+    let copy = part.to_vec();
+    scan(sessions, move |reader| touched(reader, &copy)).await?;
     sessions
-        .act_under_recall(Act::Fix(part.to_vec()), touched)
+        .act_under_recall(Act::Fix(part.to_vec()), || touched(&sessions.reader, part))
         .await
 }

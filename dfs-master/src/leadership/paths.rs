@@ -20,40 +20,46 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio_util::sync::CancellationToken;
 
-/// The time limit for scanning all entries; after it the result is partial.
-const PATHS_MAX: Duration = Duration::from_secs(60);
-
-/// A path of each of these inodes that has one.
+/// A path of each of these inodes that has one. The search lasts as long as its caller waits.
 pub(crate) async fn of(
     leadership: &Leadership,
     inodes: Vec<InodeId>,
+) -> Result<Vec<(InodeId, Bytes)>, FsError> {
+    of_within(leadership, inodes, Duration::MAX).await
+}
+
+/// Like [`of`], but omits the files that the scan has not reached after `limit`.
+pub(crate) async fn of_within(
+    leadership: &Leadership,
+    inodes: Vec<InodeId>,
+    limit: Duration,
 ) -> Result<Vec<(InodeId, Bytes)>, FsError> {
     if inodes.len() > INODES_PER_QUESTION_MAX as usize {
         return Err(FsError::Invalid(format!(
             "too many inodes at once: the limit is {INODES_PER_QUESTION_MAX}"
         )));
     }
-    let is_directory = |inode: &InodeId| {
-        leadership
-            .reader
-            .getattr(*inode)
-            .map_or(true, |found| found.answer.kind == FileKind::Directory)
-    };
-    // A directory knows its parent, which saves the scan of all names.
-    if inodes.iter().all(is_directory) {
-        return Ok(of_directories(leadership, inodes)
-            .await?
-            .into_iter()
-            .collect());
-    }
-    let asked: BTreeSet<InodeId> = inodes.into_iter().collect();
     let clock = Arc::clone(&leadership.host.clock);
+    let until = clock.monotonic().saturating_add(limit);
+    let left = CancellationToken::new();
+    let _waiting = left.clone().drop_guard();
     scan(leadership, move |reader| {
-        let until = clock.monotonic() + PATHS_MAX;
-        let named = reader.names_of(&asked, || clock.monotonic() < until)?;
+        let is_awaited = || !left.is_cancelled();
+        let is_directory = |inode: &InodeId| {
+            reader
+                .getattr(*inode)
+                .map_or(true, |found| found.answer.kind == FileKind::Directory)
+        };
+        // A directory knows its parent, which saves the scan of all names.
+        if inodes.iter().all(is_directory) {
+            return Ok(Vec::from_iter(paths(reader, inodes, is_awaited)?));
+        }
+        let asked = BTreeSet::from_iter(inodes);
+        let named = reader.names_of(&asked, || is_awaited() && clock.monotonic() < until)?;
         let directories = named.values().map(|(parent, _)| *parent).collect();
-        let above = paths(reader, directories, || true)?;
+        let above = paths(reader, directories, is_awaited)?;
         let path = |(inode, (parent, name)): (InodeId, (InodeId, Vec<u8>))| {
             let above = above.get(&parent)?;
             let above = above.strip_suffix(b"/").unwrap_or(above);
@@ -88,7 +94,7 @@ pub(crate) async fn of_directories_within(
 }
 
 /// Runs a scan on a blocking thread.
-async fn scan<T: Send + 'static>(
+pub(crate) async fn scan<T: Send + 'static>(
     leadership: &Leadership,
     work: impl FnOnce(&Reader) -> Result<T, FsError> + Send + 'static,
 ) -> Result<T, FsError> {

@@ -122,8 +122,11 @@ async fn scan(
     })
 }
 
+/// The longest search for the names in a refusal. It gives the other files by their inodes.
+const SEARCH_MAX: Duration = Duration::from_secs(60);
+
 async fn names(repair: &Repair, files: Vec<InodeId>) -> Result<Vec<String>, FsError> {
-    let stored = BTreeMap::from_iter(paths::of(repair, files.clone()).await?);
+    let stored = BTreeMap::from_iter(paths::of_within(repair, files.clone(), SEARCH_MAX).await?);
     let mut names = Vec::new();
     for inode in files {
         // The scan misses new and removed files.

@@ -36,11 +36,13 @@ pub(crate) async fn page(
 ) -> Result<Vec<PolicyStatus>, FsError> {
     let limit = limit.clamp(1, POLICIES_PER_ANSWER_MAX);
     let limit = usize::try_from(limit).expect("32 bits");
-    let policies = repair.reader.policies(after, limit)?;
+    let (policies, passing_on) = paths::scan(repair, move |reader| {
+        Ok((reader.policies(after, limit)?, reader.is_counting()?))
+    })
+    .await?;
     let directories = policies.iter().map(|(directory, _)| *directory);
     let paths = paths::of_directories(repair, directories.collect()).await?;
     let alive = alive(repair);
-    let passing_on = repair.reader.is_counting()?;
     let status = policies.into_iter().map(|(directory, copies)| {
         let now = repair.minions.copies(Some(copies));
         PolicyStatus {

@@ -9,7 +9,7 @@ use crate::{
     members,
     repair::{cold, last_copies, policies, retire},
     snapshots::{offsite, pins, requests, undo, usage},
-    space::quotas,
+    space::{propagated, quotas},
     standby::stream,
 };
 use bytes::Bytes;
@@ -31,7 +31,7 @@ use dfs_proto::{
         Admin, Asker, BlockRecord, DirectorySpace, Erased, Eviction, Forgotten, GroupStatus,
         Offsite, OffsiteChange, PastEntries, PolicyStatus, QuotaStatus, Retention, SnapshotSpace,
         Snapshots, Status, Subject, TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest,
-        UndoState,
+        UndoState, UsagePart, UsageRequest,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
@@ -445,6 +445,20 @@ impl Admin for AdminService {
 
     async fn cold_rules(self, _: Context) -> Result<Vec<(Bytes, ColdRule)>, FsError> {
         cold::requests::rules(&self.leader.repair).await
+    }
+
+    async fn usage(
+        self,
+        _: Context,
+        asker: Asker,
+        request: UsageRequest,
+    ) -> Result<UsagePart, FsError> {
+        let space = &self.leader.space;
+        space.walks.next(&space.sessions, (asker, request)).await
+    }
+
+    async fn propagated(self, _: Context) -> Result<Option<u64>, FsError> {
+        propagated(&self.leader.space).await
     }
 
     async fn clear_mounts(self, _: Context, machine: String) -> Result<(), FsError> {

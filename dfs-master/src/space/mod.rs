@@ -14,10 +14,11 @@ mod review;
 mod shortage;
 mod state;
 mod subtrees;
+mod walks;
 
 pub use capacity::{LAST_BLOCK_BYTES, Tier, shown_space, total_and_free, writable};
-pub(crate) use recount::count;
 pub use recount::count_at_once;
+pub(crate) use recount::{count, propagated};
 pub(crate) use review::{is_full_alone, needs_seal, review_grants, watch_disk};
 pub use state::{INODE_BYTES, SpaceState};
 

@@ -1,27 +1,47 @@
 //! Recounts directories after a quota change and propagates policies, in background steps.
 
 use super::state::SpaceState;
-use dfs_meta::command::{Act, Outcome};
+use crate::leadership::paths::scan;
+use dfs_meta::{
+    command::{Act, Outcome},
+    tables::{key::all, txn::Rows},
+};
 use dfs_proto::error::FsError;
+use std::time::Duration;
 
-/// Entries per step. A step blocks all other commands.
-const COUNT_ENTRIES_MAX: u32 = 1024;
+/// Entries per step. A step blocks all other commands, and each entry may cost a disk read.
+const COUNT_ENTRIES_MAX: u32 = 256;
 /// Steps per tick: at most 65,000 entries a second, interleaved with other commands.
-const COUNT_STEPS_MAX: usize = 32;
+const COUNT_STEPS_MAX: usize = 128;
+/// No further step begins after this time, because a request or the rest of a tick is waiting.
+const SHARE: Duration = Duration::from_secs(1);
 
 /// Runs one tick's share of recounting and policy propagation.
 pub(crate) async fn count(space: &SpaceState) -> Result<(), FsError> {
+    if !scan(space, |reader| reader.is_counting()).await? {
+        *space.propagated.lock() = 0;
+        return Ok(());
+    }
+    let until = space.now() + SHARE;
     for _ in 0..COUNT_STEPS_MAX {
-        if !space.reader.is_counting()? || space.reserve.lock().read_only() {
+        if space.now() > until || space.reserve.lock().read_only() {
             break;
         }
         let entries_max = COUNT_ENTRIES_MAX;
         match space.act(Act::Count { entries_max }).await? {
-            Outcome::Counted { more: true } => {}
+            Outcome::Counted { more: true } => *space.propagated.lock() += u64::from(entries_max),
             _ => break,
         }
     }
     Ok(())
+}
+
+/// The entries that the running propagation has passed, if one runs.
+pub(crate) async fn propagated(space: &SpaceState) -> Result<Option<u64>, FsError> {
+    let runs = scan(space, |reader| {
+        Ok(reader.view_tables().any(all::uncounted().prefix())?)
+    });
+    Ok(runs.await?.then(|| *space.propagated.lock()))
 }
 
 /// Counts a small tree immediately, and leaves any remainder to the ticks.

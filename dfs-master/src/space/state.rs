@@ -1,6 +1,6 @@
 //! The leader's state about disk space: grants to sessions, and the reserve of the master's disk.
 
-use super::{grants::Grants, reserve::Reserve};
+use super::{grants::Grants, reserve::Reserve, walks::Walks};
 use crate::{
     leadership::{Leadership, derefs_to_leadership},
     minions::Minions,
@@ -22,6 +22,10 @@ pub struct SpaceState {
     pub(crate) minions: Arc<Minions>,
     /// Space granted to sessions. Locked before the tables, the roster and the reserve.
     pub grants: Mutex<Grants>,
+    /// The walks of `dfs du`.
+    pub(crate) walks: Walks,
+    /// The entries to which quotas and policies were passed on, since none last awaited that.
+    pub(super) propagated: Mutex<u64>,
     /// The quotas below which sessions may be deferring changes.
     pub(super) deferring: Mutex<BTreeSet<InodeId>>,
     /// The reserve of the master's disk.
@@ -49,6 +53,8 @@ impl SpaceState {
             sessions: Arc::clone(&minions.sessions),
             minions: Arc::clone(minions),
             grants: Mutex::default(),
+            walks: Walks::default(),
+            propagated: Mutex::default(),
             deferring: Mutex::default(),
             reserve: Mutex::new(reserve),
         })

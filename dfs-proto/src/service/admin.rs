@@ -3,7 +3,7 @@
 
 use super::{
     ClusterEvent, ColdRule, ColdSetting, Condition, Erased, Fleet, Hindrances, LastCopies, Leave,
-    Offsite, OffsiteChange, Status,
+    Offsite, OffsiteChange, Status, UsagePart, UsageRequest,
 };
 use crate::{
     activity::Overview,
@@ -266,4 +266,11 @@ pub trait Admin {
 
     /// The paths of the directories with a rule about cold data.
     async fn cold_rules() -> Result<Vec<(Bytes, ColdRule)>, FsError>;
+
+    /// Returns the next sums of a tree within a second, and begins the walk if it is unknown. This and the
+    /// following calls need revision 10.
+    async fn usage(asker: Asker, request: UsageRequest) -> Result<UsagePart, FsError>;
+
+    /// The entries to which this leader has passed on quotas and policies; `None` if no tree awaits that.
+    async fn propagated() -> Result<Option<u64>, FsError>;
 }

@@ -20,6 +20,7 @@ mod past;
 mod space;
 mod status;
 mod trust;
+mod usage;
 mod user;
 
 pub use admin::{Admin, AdminClient, AdminRequest, AdminResponse};
@@ -75,4 +76,5 @@ pub use status::{MinionStatus, RepairProgress, SessionStatus, Status};
 pub use trust::{AUDIT_ENTRIES_PER_ANSWER_MAX, Invite, Revocation};
 pub use trust::{RENEWAL_POLL, Renewal, RenewalStep, Unrenewed};
 pub use trust::{Trust, TrustClient, TrustRequest, TrustResponse};
+pub use usage::{Usage, UsagePart, UsageRequest};
 pub use user::User;

@@ -1,6 +1,7 @@
 //! Tests full disks: writers get ENOSPC, deletes work, no data is lost, and freed space is
 //! reusable.
 
+mod du;
 mod programs;
 
 use dfs_tests::{

@@ -18,8 +18,8 @@ use dfs_proto::{
     wire::{GROUP_REVISION, Revised},
 };
 use dfs_proto::{
-    service::{Condition, Erased, Fleet},
-    wire::{MACHINES_REVISION, PAST_REVISION, UPKEEP_REVISION},
+    service::{Condition, Erased, Fleet, UsagePart, UsageRequest},
+    wire::{MACHINES_REVISION, PAST_REVISION, SIZE_REVISION, UPKEEP_REVISION},
 };
 use parking_lot::Mutex;
 use std::{collections::HashSet, io::ErrorKind};
@@ -101,6 +101,7 @@ impl Calls {
             }
             Call::Condition { .. } => To::Condition(self.condition(context).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),
+            Call::Usage { asker, request } => To::Usage(self.usage(context, asker, request).await),
             other => return self.answer_past(context, other).await,
         })
     }
@@ -208,6 +209,21 @@ impl Calls {
             is_privileged,
             ..stated
         })
+    }
+
+    async fn usage(
+        &self,
+        context: Context,
+        asker: Asker,
+        request: UsageRequest,
+    ) -> Result<UsagePart, FsError> {
+        let (directory, name) = (request.directory, None);
+        let asker = self.asker(asker, &Subject { directory, name })?;
+        relayed(
+            self.require(SIZE_REVISION)?
+                .usage(context, asker, request)
+                .await,
+        )
     }
 
     async fn history(

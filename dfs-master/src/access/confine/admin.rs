@@ -44,6 +44,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         Call::List { inode, .. } | Call::Layout { inode, .. } => bounds.admit(inode, Need::Read),
         Call::Target { inode } | Call::QuotasOf { inode } => bounds.admit(inode, Need::Stat),
         Call::HistoryAs { subject, .. } => bounds.admit(&mut subject.directory, Need::Read),
+        Call::Usage { request, .. } => bounds.admit(&mut request.directory, Need::Read),
         Call::UndoAs { request, .. } => bounds.admit(&mut request.subject.directory, Need::Write),
         Call::CloneTree { request, to, .. } => bounds
             .admit(&mut request.subject.directory, Need::Read)
@@ -75,6 +76,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::Offsite { .. }
         | Call::SetCold { .. }
         | Call::ColdRules {}
+        | Call::Propagated {}
         | Call::RemoveMaster { .. }
         | Call::RemoveMinion { .. }
         | Call::Blocks { .. }
@@ -110,6 +112,7 @@ pub(crate) fn admit<'a>(
     | Call::UndoAs { asker, .. }
     | Call::ForgetAs { asker, .. }
     | Call::Erase { asker, .. }
+    | Call::Usage { asker, .. }
     | Call::CloneTree { asker, .. } = request
     {
         limit(bounds, asker)?;

@@ -107,6 +107,7 @@ impl Serve for Guarded<AdminService> {
                 | AdminRequest::UndoAs { .. }
                 | AdminRequest::ForgetAs { .. }
                 | AdminRequest::Erase { .. }
+                | AdminRequest::Usage { .. }
                 | AdminRequest::CloneTree { .. }
         );
         let rights = (!manages).then(|| guard.access.rights());

@@ -99,8 +99,8 @@ permit! { AdminRequest, AdminResponse,
     [OPEN, ADMIN, MINION] => [Leave, LastCopies],
     [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
     [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],
-    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules],
-    [OPEN, ADMIN] => [SetCold],
+    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules, Usage],
+    [OPEN, ADMIN] => [SetCold, Propagated],
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.

@@ -48,3 +48,54 @@ async fn a_failed_call_hides_no_policy_and_no_part_of_the_status() {
         ended.assert_says("spoiled");
     }
 }
+
+/// Runs `dfs` through a tap, and returns its output.
+async fn through(tap: &Tap<AdminRequest, AdminResponse>, command: &str) -> String {
+    let line = format!("{:?} {command} --master {}", binary("dfs"), tap.address);
+    tokio::task::spawn_blocking(move || shell::ok(&line))
+        .await
+        .unwrap()
+}
+
+#[tokio::test]
+async fn du_counts_nothing_twice_after_a_failover() {
+    let cluster = Cluster::start().await;
+    let tap = Tap::start(&cluster.address, ServiceKind::Admin).await;
+    let expected = through(&tap, "du / --json").await;
+    let mut ends = 0;
+    tap.on_reply(move |reply| {
+        if let AdminResponse::Usage(Ok(part)) = reply
+            && part.is_last
+        {
+            ends += 1;
+            part.is_last = ends > 2;
+            if ends == 2 {
+                *reply = AdminResponse::Usage(Err(FsError::Unavailable("deposed".to_owned())));
+            }
+        }
+        true
+    });
+    assert_eq!(through(&tap, "du / --json").await, expected);
+}
+
+#[tokio::test]
+async fn a_new_rule_is_awaited_until_it_has_reached_all_files() {
+    let cluster = Cluster::start().await;
+    let tap = Tap::start(&cluster.address, ServiceKind::Admin).await;
+    let mut steps = 0..2;
+    tap.on_reply(move |reply| {
+        match reply {
+            AdminResponse::SetQuota(Ok(quota)) => quota.counting = true,
+            AdminResponse::Propagated(Ok(done)) => *done = steps.next(),
+            _ => {}
+        }
+        true
+    });
+    for (option, state) in [("--no-wait", " counting "), ("", " ok ")] {
+        let said = through(&tap, &format!("quota set / --inodes 9 {option}")).await;
+        assert!(said.contains(state), "{said}");
+    }
+    let polls = tap.count(|call| matches!(call, AdminRequest::Propagated {}));
+    through(&tap, "policy set / --copies 1").await;
+    assert_eq!(polls(), 3);
+}

@@ -122,6 +122,7 @@ mod as_root {
             mkdir -m 700 closed; seq 9000 | tee public secret team closed/inner > /dev/null
             chmod 640 secret team; chgrp 77 team; ln -s public link; ln -s closed/inner detour
             says minion dfs status; says 'link -> public' dfs ls .; says INODES dfs quota show .
+            fails './closed: this user may not read' dfs du; fails '"files": 5' dfs du --json; fails 'may not read' dfs du closed
             for command in stat locate why; do
                 dfs $command public; dfs $command team
                 for path in secret closed/inner closed/missing; do fails denied dfs $command $path; done

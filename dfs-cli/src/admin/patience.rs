@@ -1,0 +1,43 @@
+//! Awaits a call whose duration grows with the tables, for as long as its master answers other calls.
+
+use dfs_proto::{service::AdminClient, wire::within};
+use std::time::Duration;
+use tarpc::client::RpcError;
+use tokio::time::sleep;
+
+/// The interval between the other calls.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Like `ask!`, but the timeout limits only the master's silence. The call gets the longest deadline of the protocol.
+macro_rules! ask_patiently {
+    ($admin:expr, $what:expr, $call:ident($($argument:expr),*)) => {
+        ask_patiently!($admin, $what, $call($($argument),*), $crate::admin::PAGE_TIMEOUT)
+    };
+    ($admin:expr, $what:expr, $call:ident($($argument:expr),*), $timeout:expr) => {{
+        let context = dfs_proto::wire::within($crate::admin::SCAN_TIMEOUT);
+        let call = $admin.client.$call(context, $($argument),*);
+        $admin.call($what, $crate::admin::patience::while_alive(&$admin.client, $timeout, call))
+    }};
+}
+pub(crate) use ask_patiently;
+
+/// Awaits `call`, unless the master leaves a small question unanswered for `timeout`.
+pub(crate) async fn while_alive<T>(
+    client: &AdminClient,
+    timeout: Duration,
+    call: impl Future<Output = Result<T, RpcError>>,
+) -> Result<T, RpcError> {
+    let silence = async {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if let Err(error) = client.status(within(timeout)).await {
+                return error;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = call => answer,
+        error = silence => Err(error),
+    }
+}

@@ -1,0 +1,241 @@
+//! `dfs du`: adds up the parts of the master's walk, and prints them by subdirectory or by owner.
+
+use crate::{
+    admin::{Admin, ask, this_user},
+    args,
+    failure::Failure,
+    files::job::Job,
+    text::{self, count, printable, thousands, verbatim},
+};
+use dfs_host::{
+    progress::{Progress, Unit},
+    settings::show_bytes,
+};
+use dfs_proto::{
+    attr::FileKind,
+    id::InodeId,
+    name::Name,
+    service::{Asker, Usage, UsagePart, UsageRequest},
+};
+use nix::unistd::User;
+use serde_json::{Value, json};
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, HashSet},
+    hash::{BuildHasher, RandomState},
+    io::Write,
+    os::unix::ffi::OsStrExt,
+    time::Duration,
+};
+
+/// Timeout for one part. The master answers within a second, but a full part may meet a slow link.
+const PART_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The sum of a walk's parts.
+#[derive(Default)]
+struct Tally {
+    total: Usage,
+    groups: HashMap<u64, Usage>,
+    names: HashMap<u64, Name>,
+    linked: HashSet<InodeId>,
+    unreadable: Vec<Vec<u8>>,
+}
+
+impl Tally {
+    fn take(&mut self, part: UsagePart) {
+        if part.is_first {
+            *self = Tally::default();
+        }
+        self.names.extend(part.names);
+        self.unreadable
+            .extend(part.unreadable.into_iter().map(Vec::from));
+        for (group, usage) in part.sums {
+            self.add(group, usage);
+        }
+        for (inode, group, usage) in part.linked {
+            if self.linked.insert(inode) {
+                self.add(group, usage);
+            }
+        }
+    }
+
+    fn add(&mut self, group: u64, usage: Usage) {
+        self.total += usage;
+        *self.groups.entry(group).or_default() += usage;
+    }
+
+    /// The groups with their names, largest first. `top` names the files outside all subdirectories.
+    fn lines(&self, args: &args::Du, top: &[u8]) -> Vec<(u64, Vec<u8>, Usage)> {
+        let name = |group: u64| match args.by {
+            args::Grouping::Owner => owner(group).into_bytes(),
+            args::Grouping::Directory => {
+                self.names.get(&group).map_or(top, Name::as_bytes).to_vec()
+            }
+        };
+        let groups = self.groups.iter();
+        let mut lines: Vec<_> = groups
+            .map(|(group, usage)| (*group, name(*group), *usage))
+            .collect();
+        lines.sort_by_cached_key(|(_, name, usage)| {
+            (Reverse((size(args, usage), usage.files)), name.clone())
+        });
+        lines
+    }
+}
+
+/// Runs `dfs du`.
+pub(crate) async fn run(args: &args::Du, out: &mut dyn Write) -> Result<(), Failure> {
+    let (admin, place, attr) = Admin::of_file(&args.master, &args.path).await?;
+    let path = args.path.as_os_str().as_bytes();
+    let (mut tally, mut top) = (Tally::default(), &b"."[..]);
+    if attr.kind == FileKind::Directory {
+        tally = walk(args, Job::new(admin, place, &args.master), attr.inode).await?;
+    } else {
+        top = args.path.file_name().map_or(path, OsStrExt::as_bytes);
+        tally.add(
+            attr.uid.into(),
+            Usage::of(attr.kind, attr.stored, attr.size),
+        );
+    }
+    tally.unreadable.sort();
+    for below in &mut tally.unreadable {
+        *below = [path.strip_suffix(b"/").unwrap_or(path), below].concat();
+        eprintln!("dfs: {}: this user may not read it", printable(below));
+    }
+    let lines = tally.lines(args, top);
+    match args.json {
+        true => text::print(out, as_json(args, &tally, &lines))?,
+        false => text::print(out, render(args, tally.total, &lines))?,
+    }
+    match tally.unreadable.len() as u64 {
+        0 => Ok(()),
+        trees => Err(Failure::Declined(format!(
+            "the sums leave out {}; root can count all",
+            count(trees, "unreadable tree")
+        ))),
+    }
+}
+
+async fn walk(args: &args::Du, mut job: Job, directory: InodeId) -> Result<Tally, Failure> {
+    let user = this_user();
+    let asker = Asker {
+        is_privileged: user.uid == 0,
+        user,
+        ..Asker::privileged()
+    };
+    let (shown, by_owner) = (
+        printable(args.path.as_os_str().as_bytes()),
+        args.by == args::Grouping::Owner,
+    );
+    let progress = Progress::begin("counting files", Unit::Items, None);
+    let (mut tally, mut intact) = (Tally::default(), None);
+    loop {
+        let next = async |admin: &Admin| {
+            // A failed call may have lost a part, so its token is not used again.
+            let token = intact
+                .take()
+                .unwrap_or_else(|| RandomState::new().hash_one(directory));
+            let request = UsageRequest {
+                token,
+                directory,
+                by_owner,
+            };
+            let part = next_part(admin, &shown, asker.clone(), request).await?;
+            intact = Some(token);
+            Ok(part)
+        };
+        let part = job.poll(next).await?;
+        let (is_last, lacks_changes) = (part.is_last, part.lacks_changes);
+        tally.take(part);
+        progress.at(tally.total.files + tally.total.directories);
+        if is_last {
+            drop(progress);
+            if lacks_changes {
+                eprintln!(
+                    "dfs: the sums may lack the last changes of a mount; see `dfs mounts --all`"
+                );
+            }
+            return Ok(tally);
+        }
+    }
+}
+
+async fn next_part(
+    admin: &Admin,
+    shown: &str,
+    asker: Asker,
+    request: UsageRequest,
+) -> Result<UsagePart, Failure> {
+    let earlier = |why: &str| Err(Failure::Declined(format!("{why}; du(1) works meanwhile")));
+    if admin.relayed.is_none() && !admin.has_long_jobs() {
+        return earlier("the leading master runs an earlier build, and needs an upgrade");
+    }
+    match ask!(admin, shown, usage(asker, request), PART_TIMEOUT).await {
+        // A relay states no revision, and closes the link on an unknown call.
+        Err(Failure::Untrusted(_)) => {
+            earlier("the mount has ended, or runs an earlier build and needs `dfs reload`")
+        }
+        answer => answer,
+    }
+}
+
+fn size(args: &args::Du, usage: &Usage) -> u64 {
+    if args.apparent_size {
+        usage.apparent_bytes
+    } else {
+        usage.bytes
+    }
+}
+
+/// A user's name on this machine, or else the number.
+fn owner(uid: u64) -> String {
+    let user = u32::try_from(uid)
+        .ok()
+        .and_then(|uid| User::from_uid(uid.into()).ok()?);
+    user.map_or_else(|| uid.to_string(), |user| user.name)
+}
+
+fn render(args: &args::Du, total: Usage, lines: &[(u64, Vec<u8>, Usage)]) -> String {
+    let heading = match args.by {
+        args::Grouping::Directory => "NAME",
+        args::Grouping::Owner => "OWNER",
+    };
+    let mut table = text::Table::new(&["BYTES", "FILES", "DIRECTORIES", heading]);
+    let named = lines
+        .iter()
+        .map(|(_, name, usage)| (printable(name), *usage));
+    for (name, usage) in named.chain([("(total)".to_owned(), total)]) {
+        let bytes = show_bytes(size(args, &usage));
+        table.line(vec![
+            bytes,
+            thousands(usage.files),
+            thousands(usage.directories),
+            name,
+        ]);
+    }
+    table.render().trim_end().to_owned()
+}
+
+fn as_json(args: &args::Du, tally: &Tally, lines: &[(u64, Vec<u8>, Usage)]) -> Value {
+    let sums = |usage: &Usage| {
+        json!({
+            "bytes": usage.bytes,
+            "apparent_bytes": usage.apparent_bytes,
+            "files": usage.files,
+            "directories": usage.directories,
+        })
+    };
+    let entries = lines.iter().map(|(group, name, usage)| {
+        let mut entry = sums(usage);
+        entry["name"] = verbatim(name).into();
+        if args.by == args::Grouping::Owner {
+            entry["uid"] = (*group).into();
+        }
+        entry
+    });
+    let mut all = sums(&tally.total);
+    all["path"] = verbatim(args.path.as_os_str().as_bytes()).into();
+    all["entries"] = entries.collect();
+    all["unreadable"] = tally.unreadable.iter().map(|path| verbatim(path)).collect();
+    all
+}
