@@ -1,13 +1,12 @@
 //! Resolves inode ids to paths, for display.
 //!
-//! A directory stores its parent but not its name, so each parent's listing is scanned once for all
-//! wanted children. A file stores neither, so all entries must be scanned. Only admin requests need
-//! this.
+//! The index of changes has each inode's name. Until it is complete, each parent's listing is scanned
+//! for the wanted directories, and all entries for the wanted files.
 
 use super::state::Leadership;
 use bytes::Bytes;
 use dfs_host::threads;
-use dfs_meta::reader::Reader;
+use dfs_meta::{history::index, reader::Reader};
 use dfs_proto::{
     attr::FileKind,
     error::FsError,
@@ -151,6 +150,14 @@ fn find_names(
     names: &mut BTreeMap<InodeId, Vec<u8>>,
     has_time: impl Fn() -> bool,
 ) -> Result<(), FsError> {
+    if index::is_complete(&reader.view_tables())? {
+        for inode in looked_for {
+            let found = index::name_of(&reader.view_tables(), inode)?
+                .filter(|(within, _)| *within == parent);
+            names.extend(found.map(|(_, name)| (inode, name.as_bytes().to_vec())));
+        }
+        return Ok(());
+    }
     let mut after: Cookie = 0;
     while !looked_for.is_empty() {
         let page = match reader.readdir(parent, after, ENTRIES_PER_ANSWER_MAX, false, |_| false) {
