@@ -16,8 +16,8 @@ use std::{sync::Arc, time::Duration};
 
 /// Maximum fixes in one command.
 const FIXES: usize = 256;
-/// The rows that an audit reads for a typical inode: itself twice, its name twice, and its content.
-const ROWS_PER_INODE: u64 = 6;
+/// The rows that an audit reads for a typical inode: itself twice, its name four times, and its content.
+const ROWS_PER_INODE: u64 = 7;
 /// Maximum duration of a progress poll.
 const HANG: Duration = Duration::from_secs(1);
 

@@ -1,11 +1,12 @@
 //! Tests that the audit reads each table in order, however the inode numbers are scattered.
 
-use super::{BLOCK, FOLDER, audit, inode, populated};
+use super::{BLOCK, FOLDER, LARGE, UseId, UseRow, audit, inode, populated, use_id};
 use crate::tables::{
     damage::Damage,
     key::KeyRange,
     txn::{Direction, Each, Read},
 };
+use crate::{command::Act, history::HistoryChange};
 use dfs_proto::{
     change::{CommitBytes, Make},
     checksum::mix,
@@ -85,4 +86,37 @@ fn an_audit_makes_no_random_read_for_a_sound_file() {
         drop(seeks);
         bench.damage(|txn| inode(txn, file(7), |row| row.links = 5));
     }
+}
+
+#[test]
+fn an_old_extent_and_its_reverse_row_must_match() {
+    let mut bench = populated();
+    bench.act(Act::History(HistoryChange::Snapshot));
+    let extents = vec![Extent {
+        file_offset: 0,
+        len: 1000,
+        block: BLOCK,
+        block_offset: 5000,
+    }];
+    bench.commit(
+        LARGE,
+        CommitBytes::Extents {
+            extents,
+            from_inline: None,
+        },
+    );
+    assert_eq!(bench.audit().listed, []);
+    let ending = |until| UseId {
+        until: Some(until),
+        ..use_id()
+    };
+    bench.damage(|txn| {
+        txn.delete::<UseRow>(ending(1));
+        txn.put(ending(2), &UseRow { len: 1000 });
+    });
+    let found = format!("{:?}", bench.audit());
+    assert!(
+        found.contains("lacks the reverse extent") && found.contains("records an old extent"),
+        "{found}"
+    );
 }

@@ -6,11 +6,14 @@ use super::{
 };
 use crate::tables::{
     key::{Key, all},
+    past::versions,
+    row::decode,
     rows::{ExtentRow, UseRow},
     txn::Rows,
 };
+use std::ops::ControlFlow;
 
-/// Returns the files whose present extents and reverse rows may differ. Also counts the extents.
+/// Returns the files whose present or old extents and reverse rows may differ. Also counts the extents.
 pub(super) fn suspects<R: Rows>(pass: &mut Pass<'_, R>) -> Result<Suspects, Ended> {
     let mut balance = Balance::new();
     pass.each(all::every_extent(), |pass, key, row: ExtentRow| {
@@ -23,12 +26,46 @@ pub(super) fn suspects<R: Rows>(pass: &mut Pass<'_, R>) -> Result<Suspects, Ende
         {
             balance.state(
                 inode,
-                (generation, offset, row.block, row.block_offset, row.len),
+                (
+                    generation,
+                    offset,
+                    row.block,
+                    row.block_offset,
+                    row.len,
+                    None::<u32>,
+                ),
                 1,
             );
         }
         Ok(())
     })?;
+    versions(
+        pass.read,
+        &all::every_extent().versions().prefix(),
+        |of, until, version| {
+            if let Key::Extent {
+                inode,
+                generation,
+                offset,
+            } = Key::parse(of)?
+            {
+                let ExtentRow {
+                    len,
+                    block,
+                    block_offset,
+                } = decode(of, version.row)?;
+                balance.state(
+                    inode,
+                    (generation, offset, block, block_offset, len, Some(until)),
+                    1,
+                );
+            }
+            Ok(match pass.pulse() {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            })
+        },
+    )?;
     pass.each(all::every_use(), |_, key, row: UseRow| {
         if let Key::Use {
             block,
@@ -36,12 +73,12 @@ pub(super) fn suspects<R: Rows>(pass: &mut Pass<'_, R>) -> Result<Suspects, Ende
             inode,
             generation,
             file_offset,
-            until: None,
+            until,
         } = key
         {
             balance.state(
                 inode,
-                (generation, file_offset, block, block_offset, row.len),
+                (generation, file_offset, block, block_offset, row.len, until),
                 -1,
             );
         }

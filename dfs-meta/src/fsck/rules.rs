@@ -20,7 +20,10 @@ pub fn audit<R: Rows>(read: &R, proceed: &mut dyn FnMut(u64) -> bool) -> Result<
     bytes::check(&mut pass, &mut seen, &named)?;
     blocks::check(&mut pass, &mut seen)?;
     holders::check(&mut pass, &seen)?;
-    let faults = history::audit(read, &mut || pass.pulse())?;
+    let unmatched = std::mem::take(&mut pass.unmatched);
+    let faults = history::audit(read, |inode| unmatched.contains(inode), &mut || {
+        pass.pulse()
+    })?;
     for what in faults.ok_or(Ended::Stopped)? {
         pass.faults.add(what, None);
     }

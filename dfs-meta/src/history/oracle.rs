@@ -12,14 +12,17 @@ use crate::{
         version::{Version, unstamped},
     },
 };
+use dfs_proto::id::InodeId;
 use std::ops::ControlFlow;
 
 /// The audit ends after this many faults.
 const FAULTS_MAX: usize = 1000;
 
 /// Returns the faults, or `None` once `proceed` has returned `false`. It is called for each row.
+/// Reverse rows are compared only for a file that `is_suspect`, because each costs a random read.
 pub fn audit(
     read: &impl Rows,
+    is_suspect: impl Fn(InodeId) -> bool,
     proceed: &mut dyn FnMut() -> bool,
 ) -> Result<Option<Vec<String>>, Damage> {
     let era = read.row::<EraRow>(())?.unwrap_or_default();
@@ -59,7 +62,7 @@ pub fn audit(
             ));
         }
         last = (of.to_vec(), until);
-        faults.extend(old_extent(read, of, until, version)?);
+        faults.extend(old_extent(read, &is_suspect, of, until, version)?);
         Ok(flow(&faults))
     })?;
     if era.next > 0 {
@@ -68,7 +71,8 @@ pub fn audit(
             Direction::Up,
             &mut |key, value| {
                 let one = Use::of(Key::parse(key)?, row::decode(key, value)?);
-                if one.until.is_some() && one.version(read)?.is_none() {
+                if one.until.is_some() && is_suspect(one.map.inode) && one.version(read)?.is_none()
+                {
                     let (block, inode) = (one.extent.block, one.map.inode);
                     faults.push(format!(
                         "block {block} records an old extent of inode {inode} that does not exist"
@@ -84,7 +88,7 @@ pub fn audit(
 /// The faults of the old versions and of the index of changes.
 pub fn violations(read: &impl Rows) -> Result<Vec<String>, Damage> {
     let both = [
-        audit(read, &mut || true)?,
+        audit(read, |_| true, &mut || true)?,
         super::index::audit(read, &mut || true)?,
     ];
     Ok(both.into_iter().flatten().flatten().collect())
@@ -93,6 +97,7 @@ pub fn violations(read: &impl Rows) -> Result<Vec<String>, Damage> {
 /// The fault of a version, if it is an extent whose bytes are gone or unprotected.
 fn old_extent(
     read: &impl Rows,
+    is_suspect: impl Fn(InodeId) -> bool,
     of: &[u8],
     until: u32,
     version: Version<'_>,
@@ -120,6 +125,7 @@ fn old_extent(
             "is too short"
         }
         _ if holes.iter().any(|(from, to)| start < *to && *from < end) => "is punched there",
+        _ if !is_suspect(inode) => return Ok(None),
         _ if read.row(reverse)? != Some(UseRow { len: row.len }) => "lacks the reverse extent",
         _ => return Ok(None),
     };

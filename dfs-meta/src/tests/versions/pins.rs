@@ -164,7 +164,7 @@ fn a_named_snapshot_stays_a_plain_copy_through_exclusion_expiry_eviction_and_a_u
         let reader = bench.reader();
         let view = reader.view_tables();
         assert_eq!(
-            audit(&view, &mut || true).unwrap(),
+            audit(&view, |_| true, &mut || true).unwrap(),
             Some(Vec::new()),
             "seed {seed}"
         );
