@@ -161,7 +161,7 @@ async fn a_restarted_founder_knows_its_group_between_two_instances() {
 }
 
 #[tokio::test]
-async fn g1_a_leader_that_lost_its_unsynced_entries_does_not_resume_its_term() {
+async fn a_leader_that_lost_its_unsynced_entries_does_not_resume_its_term() {
     let (mut masters, first) = group("g1").await;
     masters[0].disk.hold_syncs(true);
     let committed = change(&first, 2).await;
@@ -205,7 +205,7 @@ async fn g3_reads_are_confirmed_while_the_followers_wait_for_their_disks() {
 }
 
 #[tokio::test]
-async fn g4_g5_a_leader_without_a_majority_confirms_no_read_and_resigns() {
+async fn g4_a_leader_without_a_majority_confirms_no_read_and_resigns() {
     let (mut masters, leader) = group("g4").await;
     masters[1].cut_power().await;
     masters[2].cut_power().await;

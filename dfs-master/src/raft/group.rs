@@ -21,7 +21,13 @@ use dfs_host::{
     threads,
 };
 use dfs_meta::{apply::Machine, reader::Reader};
-use dfs_proto::{id::FilesystemId, log::record::Place, service::Membership, time::Timestamp};
+use dfs_proto::{
+    id::FilesystemId,
+    log::record::{Place, Vote},
+    service::Membership,
+    time::Timestamp,
+};
+use futures::FutureExt;
 use openraft::{Config, SnapshotPolicy, async_runtime::WatchReceiver, impls::BasicNode};
 use parking_lot::Mutex;
 use std::{
@@ -147,9 +153,20 @@ impl Group {
             true => opening.machine.applied_index(),
             false => log.last_commands(),
         };
+        // A lone master with a full disk has led without saving its vote.
+        let applied = known(&opening.machine.position()).map_err(stopped)?;
+        let led = log
+            .last()
+            .max(applied.map(|(at, _)| at))
+            .filter(|at| !opening.is_shared && at.term > 0);
+        let vote = log.vote().max(led.map(|Place { term, node, .. }| Vote {
+            term,
+            node,
+            committed: true,
+        }));
         let shared = Shared {
             peers: Arc::new(opening.peers),
-            vote: Mutex::new(log.vote()),
+            vote: Mutex::new(vote),
             journal: Journal::start(log, Arc::clone(&opening.metrics)).map_err(stopped)?,
             reader: opening.machine.reader(),
             machine: Mutex::new(opening.machine),
@@ -178,7 +195,7 @@ impl Group {
         let raft = group.begin(ELECTION_TIMEOUT_MIN).await?;
         if !opening.is_shared && !raft.is_initialized().await.map_err(stopped)? {
             let members = BTreeMap::from([(group.peers.member, BasicNode::default())]);
-            raft.initialize(members).await.map_err(stopped)?;
+            raft.initialize(members).boxed().await.map_err(stopped)?;
         }
         Ok(group)
     }
@@ -189,7 +206,7 @@ impl Group {
         let config = Config {
             cluster_name: "dfs".to_owned(),
             snapshot_policy: SnapshotPolicy::Never,
-            // Only `Group::checkpoint` purges (G10).
+            // Only `Group::checkpoint` purges.
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: 4096,
             // `Term::hold` sends the heartbeats. The interval only limits the wait for a reply.
@@ -198,9 +215,11 @@ impl Group {
             election_timeout_min: timeout_ms,
             election_timeout_max: timeout_ms * 3 / 2,
             enable_pre_vote: Some(true),
-            // A restored leader reuses the ids of entries that it has lost (G1).
-            enable_leader_restore: Some(!self.is_shared()),
-            backoff: "100ms".to_owned(),
+            // A leader that has resigned must not campaign at once. The only voter does so anyway.
+            enable_leader_restore: Some(false),
+            // A full queue before the applier would stop all of Raft.
+            state_machine_channel_size: Some(1 << 16),
+            backoff: Some("100ms".to_owned()),
             ..Config::default()
         };
         let config = Arc::new(config.validate().map_err(stopped)?);
@@ -208,9 +227,10 @@ impl Group {
         let tables = Tables::of(Arc::clone(&self.shared), applier_ended.clone().drop_guard());
         let store = Store {
             shared: Arc::clone(&self.shared),
-            closed: closed.clone(),
+            is_alone: !self.is_shared(),
         };
         let network = Network {
+            closed: closed.clone(),
             peers: Arc::clone(&self.peers),
             acknowledged: Arc::default(),
         };
@@ -221,7 +241,8 @@ impl Group {
             store,
             tables.map_err(stopped)?,
         );
-        let raft = raft.await.map_err(stopped)?;
+        // Without a box, the futures of callers exceed the compiler's depth limit.
+        let raft = raft.boxed().await.map_err(stopped)?;
         // The metrics have the log's membership once the instance has answered a request.
         raft.is_initialized().await.map_err(stopped)?;
         self.instance.send_replace(Some(Instance {

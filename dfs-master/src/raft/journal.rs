@@ -66,7 +66,15 @@ impl Job {
             Job::Append(entries) => log.append(entries),
             Job::Truncate(after) => log.truncate_after(*after),
             Job::Purge(upto) => log.purge(*upto),
-            Job::Vote(vote) => log.save_vote(*vote),
+            Job::Vote(vote) => match log.save_vote(*vote) {
+                // Each start has a new term. A lone master's vote binds no other, and it must start to free space.
+                Err(LogError::Io { source, .. })
+                    if source.kind() == io::ErrorKind::StorageFull && log.votes.is_none() =>
+                {
+                    Ok(())
+                }
+                saved => saved,
+            },
             Job::Align(applied) => log.align(*applied),
             Job::Sync => Ok(()),
         }

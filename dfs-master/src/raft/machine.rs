@@ -3,8 +3,8 @@
 use super::{
     shared::Shared,
     types::{
-        Applied, EntryId, StoredMembers, TypeConfig, encode, entry_id, known, membership_of,
-        our_index, place, position, stored_members,
+        Applied, EntryId, Members, StoredMembers, TypeConfig, encode, entry_id, known,
+        membership_of, our_index, place, position, stored_members,
     },
 };
 use dfs_host::threads;
@@ -21,7 +21,7 @@ use dfs_proto::log::record::Place;
 use futures::{Stream, StreamExt};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
-    impls::{BasicNode, leader_id_adv::LeaderId},
+    impls::leader_id_adv::LeaderId,
     storage::{EntryResponder, RaftStateMachine},
 };
 use std::{io, sync::Arc};
@@ -33,8 +33,8 @@ const DIGEST_ENTRIES: u64 = 64;
 const DIGESTS_MAX: usize = 128;
 
 /// An image of the tables with its position.
-pub(super) type TakenImage = Snapshot<LeaderId<u64, u32>, u32, BasicNode, Image>;
-type Meta = SnapshotMeta<LeaderId<u64, u32>, u32, BasicNode>;
+pub(super) type TakenImage = Snapshot<LeaderId<u64, u32>, Members, Image>;
+type Meta = SnapshotMeta<LeaderId<u64, u32>, Members>;
 
 /// The state machine of one Raft instance.
 pub(super) struct Tables {

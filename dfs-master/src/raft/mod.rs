@@ -4,7 +4,7 @@
 //! - `types`, `shared`, `store`, `machine` and `network` implement openraft's traits.
 //! - `group`, `term`, `receive`, `history` and `peers` are the facade. They expose no openraft type.
 //!
-//! docs/internals/masters.md lists the guards G1 to G10 against defects of this openraft version.
+//! docs/internals/masters.md lists the guards around openraft, such as G2.
 
 mod fault;
 mod group;

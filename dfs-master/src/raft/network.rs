@@ -1,6 +1,6 @@
 //! Implements openraft's network layer on the `Consensus` service: the sending side.
 //!
-//! Appends are sent one after another, so that each follower has one in flight (G5).
+//! Appends are sent one after another, so that each follower has one in flight.
 
 use super::{
     image::ImageParts,
@@ -27,19 +27,20 @@ use openraft::{
     impls::BasicNode,
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 /// Maximum bytes of entries in one call.
 const PART_BYTES_MAX: usize = 6 << 20;
-/// The deadline of a call. openraft sets shorter ones for heartbeats and votes, and none for appends.
+/// The deadline of a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The deadline for installing an image. A later attempt finds it installed.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -50,7 +51,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(10);
 /// An entry on the wire.
 pub(super) type WireEntry = (Kind, Place, Bytes);
 
-type Replies<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Replies<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Why a call failed. Raft retries it after a pause.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +66,8 @@ enum Failed {
     Encode(#[from] io::Error),
     #[error("this master does not campaign")]
     Abstains,
+    #[error("it does not reply")]
+    Silent,
 }
 
 impl From<Failed> for Unreachable<TypeConfig> {
@@ -78,6 +81,8 @@ impl From<Failed> for Unreachable<TypeConfig> {
 #[derive(Clone)]
 pub(super) struct Network {
     pub(super) peers: Arc<Peers>,
+    /// Cancelled when the instance shuts down. openraft would let its calls run on.
+    pub(super) closed: CancellationToken,
     /// The last index that each member has acknowledged, with this member's vote at the time.
     pub(super) acknowledged: Arc<Mutex<BTreeMap<u32, (StoredVote, u64)>>>,
 }
@@ -255,9 +260,6 @@ fn part_of(stream: u64, offset: &mut u64, bytes: Bytes, is_last: bool) -> Stream
 }
 
 /// Drops each request without entries that another follows within [`COMMIT_DELAY`], except the first.
-///
-/// The last request taken is always sent. openraft would otherwise count an earlier reply as the
-/// confirmation of a later request (M1).
 fn without_idle_commits(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, AppendEntriesRequest<TypeConfig>> {
@@ -285,13 +287,30 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let sending = self
+            .network
+            .closed
+            .run_until_cancelled(self.send_entries(&request));
+        let sent = match self.is_for_heartbeats {
+            // The next heartbeat waits for this one.
+            true => timeout(option.hard_ttl(), sending).await.ok().flatten(),
+            false => sending.await,
+        };
+        let previous = request.prev_log_id;
         Ok(
-            match self.send_entries(&request).await.map_err(unreachable)? {
-                AppendReply::Success => AppendEntriesResponse::Success,
-                AppendReply::Conflict => AppendEntriesResponse::Conflict,
-                AppendReply::HigherVote(vote) => AppendEntriesResponse::HigherVote(raft_vote(vote)),
+            match sent.unwrap_or(Err(Failed::Silent)).map_err(unreachable)? {
+                AppendReply::Success => {
+                    Ok(request.entries.last().map(|last| last.log_id).or(previous))
+                }
+                AppendReply::Conflict => {
+                    let absurd =
+                        || FsError::Invalid("a conflict before the first entry".to_owned());
+                    let log_id = previous.ok_or_else(|| unreachable(absurd().into()))?;
+                    Err(AppendError::Conflict { log_id, hint: None })
+                }
+                AppendReply::HigherVote(vote) => Err(AppendError::HigherVote(raft_vote(vote))),
             },
         )
     }
@@ -312,7 +331,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let campaign = match request.leadership_transfer {
+        let campaign = match request.leadership_transfer_from.is_some() {
             true => Campaign::Handover,
             false => Campaign::Election,
         };

@@ -14,9 +14,7 @@ use dfs_proto::{
     service::{AppendReply, Campaign, Envelope, StreamPart, VoteReply},
 };
 use futures::FutureExt;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::{fmt::Display, sync::Arc};
@@ -151,13 +149,9 @@ impl Group {
         async move {
             let reply = raft.map_err(later)?.append_entries(request).await;
             Ok(match reply.map_err(later)? {
-                AppendEntriesResponse::Success => AppendReply::Success,
-                AppendEntriesResponse::HigherVote(vote) => {
-                    AppendReply::HigherVote(stored_vote(&vote))
-                }
-                AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {
-                    AppendReply::Conflict
-                }
+                Ok(_) => AppendReply::Success,
+                Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote(stored_vote(&vote)),
+                Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
             })
         }
     }
@@ -212,10 +206,14 @@ impl Group {
         if self.set_back.is_cancelled() || envelope.vote.committed || !is_allowed {
             return Err(later("this master grants no such vote"));
         }
+        // The message does not name the resigning leader, whose term precedes the candidate's.
+        let resigned = self.shared.vote.lock().filter(|own| {
+            campaign == Campaign::Handover && own.term.checked_add(1) == Some(envelope.vote.term)
+        });
         let request = VoteRequest {
             vote: raft_vote(envelope.vote),
             last_log_id: last.map(entry_id),
-            leadership_transfer: campaign == Campaign::Handover,
+            leadership_transfer_from: resigned.map(raft_vote),
         };
         let raft = self.raft().map_err(later)?;
         let reply = match campaign {

@@ -19,7 +19,6 @@ use std::{
     ops::{Bound, Range, RangeBounds},
     sync::{Arc, atomic::Ordering},
 };
-use tokio_util::sync::CancellationToken;
 
 /// An append to a follower ends with the entry that reaches this size.
 const APPEND_BYTES_MAX: usize = 4 << 20;
@@ -28,8 +27,8 @@ const APPEND_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone)]
 pub(super) struct Store {
     pub(super) shared: Arc<Shared>,
-    /// Cancelled when the instance shuts down. Its replication streams may still run.
-    pub(super) closed: CancellationToken,
+    /// Whether the log was never in a group.
+    pub(super) is_alone: bool,
 }
 
 impl Store {
@@ -96,14 +95,8 @@ impl RaftLogReader<TypeConfig> for Store {
         self.read(start..end, usize::MAX).await
     }
 
-    /// A closed stream may read while the log is purged, or truncated by a later instance (G7).
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let mut entries = self.read(start..end, APPEND_BYTES_MAX).await?;
-        let first = entries.first().map(|first| first.log_id.index);
-        if first != Some(start) || self.closed.is_cancelled() {
-            entries.clear();
-        }
-        Ok(entries)
+        self.read(start..end, APPEND_BYTES_MAX).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -122,6 +115,15 @@ impl RaftLogStorage<TypeConfig> for Store {
             })
         });
         state.await
+    }
+
+    /// openraft replays these entries in small pieces. After an election it would load all at once.
+    async fn read_committed(&mut self) -> Result<Option<EntryId>, io::Error> {
+        Ok(self
+            .get_log_state()
+            .await?
+            .last_log_id
+            .filter(|_| self.is_alone))
     }
 
     async fn get_log_reader(&mut self) -> Store {

@@ -8,7 +8,7 @@ use dfs_proto::{
     service::{MemberRecord, Membership as Roll},
 };
 use openraft::{
-    EntryPayload, LogId, Membership, RaftTypeConfig, StoredMembership,
+    ChangeMembers, EntryPayload, LogId, Membership, RaftTypeConfig, StoredMembership,
     impls::{BasicNode, BoxedErrorSource, InlineBatch, TokioRuntime, leader_id_adv::LeaderId},
     raft::responder::Responder,
 };
@@ -56,7 +56,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId<u64, u32>;
     type Vote = Vote;
-    type Payload = EntryPayload<Packet, u32, BasicNode>;
+    type Membership = Members;
+    type MembershipEdit = ChangeMembers<u32, BasicNode>;
+    type Payload = EntryPayload<Packet, Members>;
     type Entry = Entry;
     type AsyncRuntime = TokioRuntime;
     type Responder<T>
@@ -71,9 +73,9 @@ impl RaftTypeConfig for TypeConfig {
 }
 
 pub(super) type EntryId = LogId<LeaderId<u64, u32>>;
-pub(super) type Entry = openraft::Entry<LeaderId<u64, u32>, EntryPayload<Packet, u32, BasicNode>>;
+pub(super) type Entry = openraft::Entry<LeaderId<u64, u32>, EntryPayload<Packet, Members>>;
 pub(super) type Members = Membership<u32, BasicNode>;
-pub(super) type StoredMembers = StoredMembership<LeaderId<u64, u32>, u32, BasicNode>;
+pub(super) type StoredMembers = StoredMembership<LeaderId<u64, u32>, Members>;
 pub(super) type Vote = openraft::impls::Vote<LeaderId<u64, u32>>;
 
 /// Converts openraft's 0-based index to the log's 1-based index, where 0 means no entry.
@@ -229,4 +231,54 @@ pub(super) fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> io::Result<T> 
     let whole = postcard::take_from_bytes(bytes).ok();
     let whole = whole.and_then(|(value, rest)| rest.is_empty().then_some(value));
     whole.ok_or_else(|| io::Error::other("a log entry cannot be decoded"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A membership is the only type of openraft whose own encoding reaches logs, tables and messages.
+    #[test]
+    fn memberships_entries_and_votes_have_their_released_bytes() {
+        let joint = b"\x02\x01\x01\x02\x01\xac\x02\x03\x01\x00\x07\x01b\xac\x02\x01c";
+        let at = Place {
+            term: 5,
+            node: 300,
+            index: 9,
+        };
+        let record = Stored {
+            kind: Kind::Membership,
+            place: at,
+            payload: joint.to_vec(),
+        };
+        let decoded = entry(&record).unwrap();
+        let texts = [(1, ""), (7, "b"), (300, "c")].map(|(id, text)| (id, BasicNode::new(text)));
+        let members = Members::new(
+            vec![[1].into(), [1, 300].into()],
+            std::collections::BTreeMap::from(texts),
+        )
+        .unwrap();
+        assert!(matches!(&decoded.payload, EntryPayload::Membership(found) if *found == members));
+        assert_eq!(
+            (decoded.log_id.index, stored(&decoded).unwrap()),
+            (8, record)
+        );
+        let mark = position(at, Some(&(at, joint.to_vec()))).unwrap().mark;
+        assert_eq!(
+            mark,
+            [&b"\x05\xac\x02\x01\x05\xac\x02\x09\x11"[..], joint].concat()
+        );
+        let vote = Vote::new_committed(5, 300);
+        assert_eq!(encode(&stored_vote(&vote)).unwrap(), b"\x05\xac\x02\x01");
+        // Released members order votes by term, then by member, and then by commitment.
+        assert!(
+            [
+                Vote::new_committed(5, 7),
+                Vote::new(5, 300),
+                vote,
+                Vote::new(6, 1)
+            ]
+            .is_sorted()
+        );
+    }
 }
