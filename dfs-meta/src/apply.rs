@@ -6,7 +6,7 @@
 
 pub use crate::tables::{
     damage::Damage,
-    txn::{MemoryTables, Settings, Storage},
+    txn::{Incoming, MemoryTables, Rewriter, Settings, Storage},
 };
 use crate::{
     blocks::{collect_garbage, fragmentation, replicas, seal, space},
@@ -126,6 +126,16 @@ impl Machine {
         let installed = self.tables.install(rows)?;
         self.stopped = None;
         Ok(installed)
+    }
+
+    /// Like [`Machine::install`], for an image of [`Rewriter::receive`].
+    pub fn adopt(&mut self, image: Incoming) -> Result<Position, Damage> {
+        self.tables.adopt(image).inspect(|_| self.stopped = None)
+    }
+
+    /// Returns the handle that loads images and shrinks the tables' file.
+    pub fn rewriter(&self) -> Rewriter {
+        self.tables.rewriter()
     }
 
     /// Returns a checksum of the rows that changed since the last call, and starts the next one.

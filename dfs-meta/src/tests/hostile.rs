@@ -5,7 +5,7 @@ use crate::{
     bench::{Bench, name},
     command::{Act, Command},
     hostile::{self, Verdict},
-    tables::txn::ImageRows,
+    tables::txn::ImageDecoder,
 };
 use bytes::Bytes;
 use dfs_hostile::{Counting, Trial};
@@ -236,11 +236,10 @@ fn hostile_commands() {
 fn hostile_rows() {
     let stream = stream();
     let mut from = &stream[..];
-    let rows = ImageRows::new(&mut from).expect("whole");
-    let seeds = rows.map(|row| {
-        let (key, value) = row.expect("whole");
+    let rows = ImageDecoder::default().decode(&mut from).expect("whole");
+    let seeds = rows.into_iter().map(|(key, value)| {
         let len = u8::try_from(key.len()).expect("short");
-        [&[len][..], &key, &value].concat()
+        [&[len][..], key, value].concat()
     });
     run_trial(
         "master_rows",

@@ -7,10 +7,11 @@ use crate::tables::{
     key::KeyRange,
     rows::PositionRow,
     txn::{
-        lmdb::{LmdbBase, LmdbView},
+        files::{Files, NewFile},
+        lmdb::LmdbView,
         memory::{MemoryTables, MemoryView},
         overlay::Overlay,
-        pairs::{OwnedPairs, Pairs},
+        pairs::{Pair, Pairs},
         read::Direction,
     },
 };
@@ -19,7 +20,7 @@ use std::sync::Arc;
 /// The store that receives checkpoints.
 pub(super) enum Base {
     /// An LMDB file.
-    Lmdb(LmdbBase),
+    Lmdb(Box<Files>),
     /// A map in memory.
     Memory(Arc<MemoryTables>),
 }
@@ -36,7 +37,7 @@ impl Base {
     /// Returns an immutable view of the current state.
     pub(super) fn view(&self) -> Result<BaseView, Damage> {
         match self {
-            Base::Lmdb(base) => base.view().map(BaseView::Lmdb),
+            Base::Lmdb(base) => base.current().view().map(BaseView::Lmdb),
             Base::Memory(base) => Ok(BaseView::Memory(base.view())),
         }
     }
@@ -52,11 +53,46 @@ impl Base {
         }
     }
 
-    /// Atomically replaces all rows.
-    pub(super) fn replace(&self, rows: &mut OwnedPairs<'_>) -> Result<(), Damage> {
+    /// Begins an empty base beside this one.
+    pub(super) fn successor(&self) -> Result<NewBase, Damage> {
         match self {
-            Base::Lmdb(base) => base.replace(rows),
-            Base::Memory(base) => base.replace(rows),
+            Base::Lmdb(base) => base.successor().map(NewBase::Lmdb),
+            Base::Memory(_) => Ok(NewBase::Memory(MemoryTables::default())),
+        }
+    }
+
+    /// Atomically switches to a successor. `lock` is called after the disk work, and its result is
+    /// held during the switch, and returned.
+    pub(super) fn replace<G>(&self, new: NewBase, lock: impl FnOnce() -> G) -> Result<G, Damage> {
+        match (self, new) {
+            (Base::Lmdb(base), NewBase::Lmdb(new)) => base.replace(new, lock),
+            (Base::Memory(base), NewBase::Memory(new)) => {
+                let guard = lock();
+                base.restore(&new);
+                Ok(guard)
+            }
+            _ => unreachable!("a successor has the engine of its base"),
+        }
+    }
+}
+
+/// A base that is being filled.
+pub(super) enum NewBase {
+    /// An LMDB file.
+    Lmdb(NewFile),
+    /// A map in memory.
+    Memory(MemoryTables),
+}
+
+impl NewBase {
+    /// Adds sorted rows after all others.
+    pub(super) fn append(&mut self, rows: &[Pair<'_>]) -> Result<(), Damage> {
+        match self {
+            NewBase::Lmdb(new) => new.append(rows),
+            NewBase::Memory(new) => {
+                new.append(rows);
+                Ok(())
+            }
         }
     }
 }

@@ -9,11 +9,11 @@
 
 use crate::tables::{
     damage::Damage,
-    key::KeyRange,
+    key::{KEY_BYTES_MAX, KeyRange},
     rows::PositionRow,
-    txn::{base::BaseView, pairs::OwnedPair, read::Direction},
+    txn::{base::BaseView, pairs::Pair, read::Direction},
 };
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 
 const MAGIC: &[u8] = b"dfs tables 1\n";
 
@@ -62,7 +62,7 @@ impl Image {
     }
 }
 
-/// A reader or writer that checksums the bytes passing through.
+/// A writer that checksums the bytes passing through.
 struct Summed<T> {
     inner: T,
     digest: crc_fast::Digest,
@@ -91,93 +91,91 @@ impl Write for Summed<&mut dyn Write> {
     }
 }
 
-impl Read for Summed<&mut dyn Read> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let read = self.inner.read(into)?;
-        self.digest.update(&into[..read]);
-        Ok(read)
-    }
-}
-
-/// Iterates over a stream's rows. The last item is an error unless the stream is intact.
-pub struct ImageRows<'a> {
-    from: Summed<&'a mut dyn Read>,
-    rows: u64,
-    ended: bool,
-}
-
-fn not_whole(why: impl std::fmt::Display) -> Damage {
+pub(super) fn not_whole(why: impl std::fmt::Display) -> Damage {
     Damage::Content(format!(
         "the image is damaged or incomplete ({why}); nothing was changed: fetch it again"
     ))
 }
 
-impl<'a> ImageRows<'a> {
-    /// Checks the stream's header.
-    pub fn new(from: &'a mut dyn Read) -> Result<ImageRows<'a>, Damage> {
-        let mut from = Summed::new(from);
-        let magic: [u8; MAGIC.len()] = array(&mut from)?;
-        if magic != *MAGIC {
-            return Err(not_whole("it has no version 1 header"));
-        }
-        Ok(ImageRows {
-            from,
-            rows: 0,
-            ended: false,
-        })
-    }
+/// Decodes a stream that arrives in pieces.
+pub struct ImageDecoder {
+    sum: Summed<()>,
+    /// The number of rows so far; `None` before the header.
+    rows: Option<u64>,
+    last_key: Vec<u8>,
+    is_complete: bool,
+}
 
-    fn step(&mut self) -> Result<Option<OwnedPair>, Damage> {
-        let key_len = usize::from(u16::from_le_bytes(array(&mut self.from)?));
-        if key_len == 0 {
-            let rows = u64::from_le_bytes(array(&mut self.from)?);
-            let crc = self.from.crc();
-            let stored = u32::from_le_bytes(array(&mut self.from)?);
-            if (rows, stored) != (self.rows, crc) {
+impl Default for ImageDecoder {
+    fn default() -> ImageDecoder {
+        ImageDecoder {
+            sum: Summed::new(()),
+            rows: None,
+            last_key: Vec::new(),
+            is_complete: false,
+        }
+    }
+}
+
+/// Takes the row at the start of `bytes`, if all of it is there.
+fn take_row<'a>(bytes: &mut &'a [u8]) -> Result<Option<Pair<'a>>, Damage> {
+    let Some((&[low, high, ref value_len @ ..], rest)) = bytes.split_first_chunk::<6>() else {
+        return Ok(None);
+    };
+    let key_len = usize::from(u16::from_le_bytes([low, high]));
+    let value_len = usize::try_from(u32::from_le_bytes(*value_len)).map_err(not_whole)?;
+    if key_len == 0 {
+        return Ok(None);
+    }
+    if key_len > KEY_BYTES_MAX || value_len > VALUE_BYTES_MAX {
+        return Err(not_whole("a key or value is too long"));
+    }
+    Ok(rest
+        .split_at_checked(key_len + value_len)
+        .map(|(row, rest)| {
+            *bytes = rest;
+            row.split_at(key_len)
+        }))
+}
+
+impl ImageDecoder {
+    /// Takes the whole rows from `bytes`. The next call must begin with the bytes that remain.
+    /// The rows are unverified until the stream [is complete](ImageDecoder::is_complete).
+    pub fn decode<'a>(&mut self, bytes: &mut &'a [u8]) -> Result<Vec<Pair<'a>>, Damage> {
+        let (all, mut rows) = (*bytes, Vec::new());
+        if self.is_complete {
+            *bytes = &[];
+            return Ok(rows);
+        }
+        if self.rows.is_none() {
+            *bytes = all
+                .strip_prefix(MAGIC)
+                .ok_or_else(|| not_whole("it has no version 1 header"))?;
+        }
+        let mut last_key = &self.last_key[..];
+        while let Some((key, value)) = take_row(bytes)? {
+            if std::mem::replace(&mut last_key, key) >= key {
+                return Err(not_whole("its keys are out of order"));
+            }
+            rows.push((key, value));
+        }
+        self.last_key = last_key.to_vec();
+        let count = *self.rows.insert(self.rows.unwrap_or(0) + rows.len() as u64);
+        self.sum.digest.update(&all[..all.len() - bytes.len()]);
+        if let Some(trailer @ [0, 0, ..]) = bytes.first_chunk::<14>() {
+            self.sum.digest.update(&trailer[..10]);
+            if trailer[2..10] != count.to_le_bytes()
+                || trailer[10..] != self.sum.crc().to_le_bytes()
+            {
                 return Err(not_whole("its checksum is wrong"));
             }
-            return Ok(None);
+            self.is_complete = true;
         }
-        let value_len = u32::from_le_bytes(array(&mut self.from)?);
-        let value_len = usize::try_from(value_len).map_err(not_whole)?;
-        if key_len > crate::tables::key::KEY_BYTES_MAX || value_len > VALUE_BYTES_MAX {
-            return Err(not_whole("a key or value is too long"));
-        }
-        let key = self.bytes(key_len)?;
-        let value = self.bytes(value_len)?;
-        self.rows += 1;
-        Ok(Some((key, value)))
+        Ok(rows)
     }
-}
 
-impl ImageRows<'_> {
-    /// Reads `len` bytes. Allocates as data arrives, because the length is untrusted.
-    fn bytes(&mut self, len: usize) -> Result<Vec<u8>, Damage> {
-        let mut bytes = Vec::new();
-        let mut part = Read::take(&mut self.from, len as u64);
-        let read = part.read_to_end(&mut bytes).map_err(not_whole)?;
-        match read == len {
-            true => Ok(bytes),
-            false => Err(not_whole("its last row is truncated")),
-        }
-    }
-}
-
-fn array<const N: usize>(from: &mut dyn Read) -> Result<[u8; N], Damage> {
-    let mut bytes = [0; N];
-    from.read_exact(&mut bytes).map_err(not_whole)?;
-    Ok(bytes)
-}
-
-impl Iterator for ImageRows<'_> {
-    type Item = Result<OwnedPair, Damage>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.ended {
-            return None;
-        }
-        let step = self.step().transpose();
-        self.ended = !matches!(step, Some(Ok(_)));
-        step
+    /// Whether the stream has ended with the right checksum.
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
     }
 }

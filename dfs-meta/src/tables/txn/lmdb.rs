@@ -13,23 +13,25 @@ use crate::tables::{
     txn::{
         cut,
         overlay::Overlay,
-        pairs::{OwnedPairs, Pair, Pairs},
+        pairs::{Pair, Pairs},
         read::Direction,
         read_ahead::{ReadAhead, UNIT_BYTES},
     },
 };
 use dfs_proto::checksum::Crc32c;
 use heed::{
-    CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, MdbError, RoTxn, RwTxn, WithoutTls,
-    types::Bytes,
+    CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, MdbError, PutFlags, RoTxn, RwTxn,
+    WithoutTls, types::Bytes,
 };
 use std::{
     fs, io,
+    ops::Bound,
     os::{
         fd::{AsRawFd, FromRawFd, OwnedFd},
         unix::fs::symlink,
     },
     path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
 };
 
 /// Maximum concurrent readers. Each has a slot in the lock file.
@@ -43,14 +45,15 @@ const FILE: &str = "tables.mdb";
 
 type Map = Database<'static, Bytes, Bytes>;
 
-/// The result of a write. The outer error is LMDB's; the inner one means damaged input.
-type Changed = Result<Result<(), Damage>, heed::Error>;
+/// The result of a write.
+type Changed = Result<(), heed::Error>;
 
 /// The file.
 pub(super) struct LmdbBase {
     env: Env<WithoutTls>,
     map: Map,
     path: PathBuf,
+    closing: Arc<Closing>,
 }
 
 /// The file as of one checkpoint.
@@ -58,6 +61,23 @@ pub(super) struct LmdbView {
     txn: RoTxn<'static, WithoutTls>,
     map: Map,
     path: PathBuf,
+    /// Dropped after the transaction.
+    _closing: Arc<Closing>,
+}
+
+/// Closes a removed file on another thread, after its last view. Freeing gigabytes takes seconds.
+#[derive(Default)]
+struct Closing(OnceLock<Env<WithoutTls>>);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        if let Some(env) = self.0.take() {
+            // Without a new thread, this one closes the file.
+            let _ = std::thread::Builder::new()
+                .name("tables-close".to_owned())
+                .spawn(move || drop(env));
+        }
+    }
 }
 
 /// Converts an LMDB error into a message with a remedy.
@@ -100,7 +120,7 @@ fn make_folder(folder: &Path) -> Result<(), Damage> {
 }
 
 /// Makes the names in a folder durable.
-fn sync_folder(folder: &Path) -> Result<(), Damage> {
+pub(super) fn sync_folder(folder: &Path) -> Result<(), Damage> {
     let synced = fs::File::open(folder).and_then(|folder| folder.sync_all());
     synced.map_err(|error| Damage::Disk(format!("syncing {}: {error}", folder.display())))
 }
@@ -114,8 +134,8 @@ struct LockInMemory {
 
 impl LockInMemory {
     #[expect(unsafe_code, reason = "the standard library lacks memfd_create")]
-    fn link(folder: &Path) -> io::Result<LockInMemory> {
-        let link = folder.join(format!("{FILE}-lock"));
+    fn link(folder: &Path, name: &str) -> io::Result<LockInMemory> {
+        let link = folder.join(format!("{name}-lock"));
         // A name that remains fails the link below.
         let _ = fs::remove_file(&link);
         // SAFETY: the name is a C string, and the new descriptor has no other owner.
@@ -180,10 +200,15 @@ fn open_fitting(path: &Path, map_bytes: usize) -> Result<Env<WithoutTls>, heed::
 impl LmdbBase {
     /// Opens or creates the file in `folder`. `map_bytes` is its maximum size.
     pub(super) fn open(folder: &Path, map_bytes: usize) -> Result<LmdbBase, Damage> {
-        let path = folder.join(FILE);
+        LmdbBase::named(folder, FILE, map_bytes)
+    }
+
+    /// Like [`LmdbBase::open`], with another name.
+    pub(super) fn named(folder: &Path, name: &str, map_bytes: usize) -> Result<LmdbBase, Damage> {
+        let path = folder.join(name);
         make_folder(folder)?;
         cut::refuse(&path)?;
-        let lock = LockInMemory::link(folder)
+        let lock = LockInMemory::link(folder, name)
             .inspect_err(|error| tracing::info!("the tables' lock file stays on disk: {error}"));
         let env = open_fitting(&path, map_bytes);
         drop(lock);
@@ -194,7 +219,37 @@ impl LmdbBase {
             .map_err(|error| damage(&path, "syncing", &error))?;
         sync_folder(folder)?;
         let map = open_map(&env).map_err(|error| damage(&path, "opening", &error))?;
-        Ok(LmdbBase { env, map, path })
+        Ok(LmdbBase {
+            env,
+            map,
+            path,
+            closing: Arc::default(),
+        })
+    }
+
+    /// The file's maximum size.
+    pub(super) fn map_bytes(&self) -> usize {
+        self.env.info().map_size
+    }
+
+    /// Renames the file to `tables.mdb`.
+    pub(super) fn promote(&mut self) -> Result<(), Damage> {
+        let path = self.path.with_file_name(FILE);
+        fs::rename(&self.path, &path).map_err(|error| damage(&path, "replacing", &error.into()))?;
+        self.path = path;
+        Ok(())
+    }
+
+    /// Records that the file has lost its name.
+    pub(super) fn retire(&self) {
+        self.closing.0.get_or_init(|| self.env.clone());
+    }
+
+    /// Removes the file.
+    pub(super) fn remove(self) {
+        // The next start removes a leftover.
+        let _ = fs::remove_file(&self.path);
+        self.retire();
     }
 
     /// The file as of its last checkpoint.
@@ -204,6 +259,7 @@ impl LmdbBase {
             txn: txn.map_err(|error| damage(&self.path, "reading", &error))?,
             map: self.map,
             path: self.path.clone(),
+            _closing: Arc::clone(&self.closing),
         })
     }
 
@@ -218,11 +274,17 @@ impl LmdbBase {
         measure().map_err(|error| damage(&self.path, "measuring", &error))
     }
 
-    /// Writes changes and their log position in one synced transaction.
-    pub(super) fn write(&self, changes: &Overlay, position: &PositionRow) -> Result<(), Damage> {
+    /// Writes changes and their log position in one synced transaction, but no key after `last`.
+    pub(super) fn write(
+        &self,
+        changes: &Overlay,
+        position: &PositionRow,
+        last: Option<&[u8]>,
+    ) -> Result<(), Damage> {
         let mut scratch = Vec::new();
+        let is_wanted = |key: &[u8]| last.is_none_or(|last| key <= last);
         self.checkpoint(&mut |txn| {
-            for (key, slot) in changes.iter() {
+            for (key, slot) in changes.iter().take_while(|(key, _)| is_wanted(key)) {
                 match slot.value() {
                     Some(value) => {
                         self.map
@@ -232,28 +294,23 @@ impl LmdbBase {
                 }
             }
             let key = PositionRow::key(()).bytes();
-            let value = row::encode(position, Vec::new());
-            self.map
-                .put(txn, &key, with_checksum(&key, &value, &mut scratch))?;
-            Ok(Ok(()))
+            if is_wanted(&key) {
+                let value = row::encode(position, Vec::new());
+                self.map
+                    .put(txn, &key, with_checksum(&key, &value, &mut scratch))?;
+            }
+            Ok(())
         })
     }
 
-    /// Replaces everything by `rows`, in one synced transaction.
-    pub(super) fn replace(&self, rows: &mut OwnedPairs<'_>) -> Result<(), Damage> {
+    /// Adds sorted rows after all others, in one synced transaction. They fill their pages.
+    pub(super) fn append(&self, rows: &[Pair<'_>]) -> Result<(), Damage> {
         let mut scratch = Vec::new();
         self.checkpoint(&mut |txn| {
-            self.map.clear(txn)?;
-            for row in &mut *rows {
-                match row {
-                    Ok((key, value)) => {
-                        self.map
-                            .put(txn, &key, with_checksum(&key, &value, &mut scratch))?;
-                    }
-                    Err(damage) => return Ok(Err(damage)),
-                }
-            }
-            Ok(Ok(()))
+            rows.iter().try_for_each(|(key, value)| {
+                let value = with_checksum(key, value, &mut scratch);
+                self.map.put_with_flags(txn, PutFlags::APPEND, key, value)
+            })
         })
     }
 
@@ -268,13 +325,10 @@ impl LmdbBase {
     fn in_one_step(&self, change: &mut dyn FnMut(&mut RwTxn<'_>) -> Changed) -> Result<(), Damage> {
         let mut run = || -> Changed {
             let mut txn = self.env.write_txn()?;
-            let changed = change(&mut txn)?;
-            if changed.is_ok() {
-                txn.commit()?;
-            }
-            Ok(changed)
+            change(&mut txn)?;
+            txn.commit()
         };
-        run().map_err(|error| damage(&self.path, "writing", &error))?
+        run().map_err(|error| damage(&self.path, "writing", &error))
     }
 }
 
@@ -335,8 +389,16 @@ impl LmdbView {
         range: &KeyRange,
         direction: Direction,
     ) -> Result<Pairs<'_>, Damage> {
+        self.between(range.bounds(), direction)
+    }
+
+    /// Like [`LmdbView::range`], for any keys.
+    pub(super) fn between(
+        &self,
+        bounds: (Bound<&[u8]>, Bound<&[u8]>),
+        direction: Direction,
+    ) -> Result<Pairs<'_>, Damage> {
         let failed = |error: heed::Error| damage(&self.path, "reading", &error);
-        let bounds = range.bounds();
         Ok(match direction {
             Direction::Up => {
                 let pairs = self.map.range(&self.txn, &bounds).map_err(failed)?;
@@ -392,7 +454,7 @@ mod tests {
                         rows.remove(&key);
                     }
                 }
-                Ok(Ok(()))
+                Ok(())
             });
             done.expect("is written");
         }
@@ -420,8 +482,7 @@ mod tests {
     fn a_map_larger_than_the_address_space_is_reduced() {
         let folder = tempfile::tempdir().expect("a folder");
         let base = LmdbBase::open(folder.path(), 1 << 62).expect("opens");
-        let mut rows = [Ok((b"key".to_vec(), b"value".to_vec()))].into_iter();
-        base.replace(&mut rows).expect("is written");
+        base.append(&[(b"key", b"value")]).expect("is written");
         drop(base);
         let base = LmdbBase::open(folder.path(), 1 << 30).expect("opens with another map");
         let view = base.view().expect("is read");

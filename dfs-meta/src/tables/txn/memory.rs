@@ -1,13 +1,12 @@
 //! An in-memory checkpoint store for simulation and tests: a copy-on-write ordered map.
 
 use crate::tables::{
-    damage::Damage,
     key::KeyRange,
     row::{self, Row},
     rows::PositionRow,
     txn::{
         overlay::Overlay,
-        pairs::{OwnedPairs, Pairs},
+        pairs::{Pair, Pairs},
         read::Direction,
     },
 };
@@ -55,12 +54,9 @@ impl MemoryTables {
         map.insert(Box::from(&*key), value.into_boxed_slice());
     }
 
-    pub(super) fn replace(&self, rows: &mut OwnedPairs<'_>) -> Result<(), Damage> {
-        let map = rows
-            .map(|row| row.map(|(key, value)| (key.into_boxed_slice(), value.into_boxed_slice())))
-            .collect::<Result<Map, Damage>>()?;
-        *self.map.lock() = Arc::new(map);
-        Ok(())
+    pub(super) fn append(&self, rows: &[Pair<'_>]) {
+        let rows = rows.iter().map(|&(key, value)| (key.into(), value.into()));
+        Arc::make_mut(&mut self.map.lock()).extend(rows);
     }
 }
 

@@ -14,7 +14,11 @@
 mod base;
 mod cut;
 mod draft;
+mod files;
+#[cfg(test)]
+mod files_tests;
 mod image;
+mod incoming;
 mod interrupt;
 mod lmdb;
 mod memory;
@@ -28,10 +32,11 @@ mod transaction;
 mod view;
 
 pub use draft::{Draft, Drafted};
-pub use image::{Image, ImageRows};
+pub use image::{Image, ImageDecoder};
+pub use incoming::Incoming;
 pub use interrupt::interruptible;
 pub use memory::MemoryTables;
 pub use read::{Direction, Each, Read, Rows};
-pub use store::{Settings, Storage, Stored, Tables};
+pub use store::{Rewriter, Settings, Storage, Stored, Tables};
 pub use transaction::Txn;
 pub use view::View;

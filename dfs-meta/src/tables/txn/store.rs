@@ -13,8 +13,9 @@ use crate::tables::{
     txn::{
         base::{Base, BaseView},
         draft::{Draft, Drafted},
-        image::{Image, ImageRows},
-        lmdb::LmdbBase,
+        files::Files,
+        image::Image,
+        incoming::Incoming,
         memory::MemoryTables,
         merge,
         overlay::{Overlay, Stack},
@@ -97,7 +98,9 @@ impl Tables {
     /// Opens the tables as the last checkpoint left them.
     pub fn open(storage: &Storage, settings: Settings) -> Result<Tables, Damage> {
         let base = match storage {
-            Storage::Folder(folder) => Base::Lmdb(LmdbBase::open(folder, settings.map_bytes)?),
+            Storage::Folder(folder) => {
+                Base::Lmdb(Box::new(Files::open(folder, settings.map_bytes)?))
+            }
             Storage::Memory(tables) => Base::Memory(tables.clone()),
         };
         let position = position_of(&base.view()?)?;
@@ -308,7 +311,7 @@ impl Tables {
     /// The bytes of the file that rows use, and those that new rows can use.
     pub fn file_bytes(&self) -> Result<(u64, u64), Damage> {
         match &self.0.base {
-            Base::Lmdb(base) => base.file_bytes(),
+            Base::Lmdb(base) => base.current().file_bytes(),
             Base::Memory(_) => Ok((0, 0)),
         }
     }
@@ -316,19 +319,21 @@ impl Tables {
     /// Replaces all rows with those of an image, and returns its position. An error changes
     /// nothing.
     pub fn install(&self, from: &mut dyn io::Read) -> Result<PositionRow, Damage> {
+        let mut image = self.rewriter().receive()?;
+        image.read_from(from)?;
+        self.adopt(image)
+    }
+
+    /// Returns the handle that fills new files.
+    pub fn rewriter(&self) -> Rewriter {
+        Rewriter(self.0.clone())
+    }
+
+    /// Like [`Tables::install`], for an image of [`Rewriter::receive`].
+    pub fn adopt(&self, image: Incoming) -> Result<PositionRow, Damage> {
+        let (base, position) = image.into_parts()?;
         self.settle();
-        let mut layers = self.0.layers.write();
-        let key = PositionRow::key(()).bytes();
-        // Decode the position before committing, so that an invalid one rejects the whole stream.
-        let mut rows = ImageRows::new(from)?.map(|row| {
-            let (name, value) = row?;
-            if *name == *key {
-                row::decode::<PositionRow>(&name, &value)?;
-            }
-            Ok((name, value))
-        });
-        self.0.base.replace(&mut rows)?;
-        let position = position_of(&self.0.base.view()?)?;
+        let mut layers = self.0.base.replace(base, || self.0.layers.write())?;
         *layers = Layers {
             active: Stack::default(),
             frozen: None,
@@ -339,7 +344,47 @@ impl Tables {
         let mut progress = self.0.progress.lock();
         progress.done = position.clone();
         progress.failure = None;
+        drop(progress);
+        self.rewriter().files().map_or(Ok(()), Files::sync_name)?;
         Ok(position)
+    }
+}
+
+/// Fills a new file for the tables while they serve. Cheap to clone. Its calls block.
+#[derive(Clone)]
+pub struct Rewriter(Arc<Shared>);
+
+impl Rewriter {
+    fn files(&self) -> Option<&Files> {
+        match &self.0.base {
+            Base::Lmdb(files) => Some(files),
+            Base::Memory(_) => None,
+        }
+    }
+
+    /// Begins to load an image. That cancels a rewrite.
+    pub fn receive(&self) -> Result<Incoming, Damage> {
+        self.0.base.successor().map(Incoming::of)
+    }
+
+    /// Begins to copy the rows into a file without free pages.
+    pub fn begin(&self) -> Result<(), Damage> {
+        self.files().map_or(Ok(()), Files::begin_copy)
+    }
+
+    /// Copies the next rows. Returns true once the copy has replaced the file. An error ends the rewrite.
+    pub fn step(&self) -> Result<bool, Damage> {
+        self.files().map_or(Ok(true), Files::continue_copy)
+    }
+
+    /// Ends a rewrite, and frees its space.
+    pub fn cancel(&self) {
+        self.files().inspect(|files| files.cancel_copy());
+    }
+
+    /// Estimates the most bytes of pages that one checkpoint has written since the last call. Does not block.
+    pub fn take_churn(&self) -> u64 {
+        self.files().map_or(0, Files::take_churn)
     }
 }
 
