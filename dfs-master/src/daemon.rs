@@ -310,6 +310,7 @@ async fn wait_and_stop(
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = host.group.set_back.cancelled() => {}
+        () = host.group.lacks_room.cancelled() => {}
         _ = failure.wait_for(Option::is_some) => {}
         _ = fates.wait_for(Option::is_some) => {}
         ended = &mut leading => led = Some(ended),
@@ -320,6 +321,13 @@ async fn wait_and_stop(
         fate = Some(Fate::Rejoin(
             "its log lacks entries that it has acknowledged",
             addresses,
+        ));
+    }
+    if fate.is_none() && host.group.lacks_room.is_cancelled() {
+        let why = "its disk has no room for an image beside its outdated tables";
+        fate = Some(Fate::Rejoin(
+            why,
+            host.group.latest_membership().addresses(),
         ));
     }
     if !matches!(fate, Some(Fate::Rejoin(..) | Fate::Yield(..))) {

@@ -183,6 +183,7 @@ impl Start<'_> {
                 self.random(3)?,
             ),
             sync: self.settings.sync,
+            reserve: self.settings.reserve,
             segment_bytes: self.settings.log_segment,
             metrics: Arc::clone(&metrics),
         };

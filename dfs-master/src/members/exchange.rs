@@ -256,6 +256,7 @@ impl Member {
             if !peers.shares_history(theirs.member, theirs.process) && latest.members.len() > 1 {
                 return Ok(());
             }
+            peers.note_progress(&theirs, own.applied);
         }
         let admitted = self.admitted.lock().as_ref().map(|saved| saved.index);
         match fate::judge(&own, (&latest, admitted), &theirs) {

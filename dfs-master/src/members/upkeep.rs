@@ -48,7 +48,12 @@ fn unavailable(error: impl std::fmt::Display) -> FsError {
 impl Member {
     /// Runs until the future is dropped.
     pub async fn run(self: Arc<Self>) {
-        tokio::join!(self.run_rounds(), self.watch_links(), self.keep_saving());
+        tokio::join!(
+            self.run_rounds(),
+            self.watch_links(),
+            self.keep_saving(),
+            self.host.group.keep_shrinking()
+        );
     }
 
     async fn run_rounds(self: &Arc<Self>) {

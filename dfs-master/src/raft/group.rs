@@ -5,7 +5,7 @@
 
 use super::{
     fault::{GroupError, LogError, stopped},
-    image::{Arriving, FileReader, IMAGE},
+    image::Arriving,
     journal::{Job, Journal},
     log::Log,
     machine::Tables,
@@ -17,10 +17,13 @@ use super::{
 };
 use crate::{config::SyncMode, metrics::Metrics};
 use dfs_host::{
-    disk::{self, Disk, DiskFile},
+    disk::{self, Disk},
     threads,
 };
-use dfs_meta::{apply::Machine, reader::Reader};
+use dfs_meta::{
+    apply::{Incoming, Machine, Rewriter},
+    reader::Reader,
+};
 use dfs_proto::{
     id::FilesystemId,
     log::record::{Place, Vote},
@@ -32,10 +35,9 @@ use openraft::{Config, SnapshotPolicy, async_runtime::WatchReceiver, impls::Basi
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
-    io::BufReader,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -44,10 +46,6 @@ use tokio_util::sync::CancellationToken;
 
 /// The shortest election timeout. A follower campaigns after 2.5 to 3 times this much silence.
 pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(400);
-/// Maximum wait for openraft to take note of a checkpoint.
-const NOTE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum bytes of the log that are retained for lagging members.
-const RETAINED_BYTES_MAX: u64 = 1 << 30;
 
 pub(super) type Raft = openraft::Raft<TypeConfig, Tables>;
 
@@ -80,6 +78,8 @@ pub struct Opening {
     pub sync: SyncMode,
     /// Bytes of a log segment.
     pub segment_bytes: u32,
+    /// Bytes of the reserve. It scales the space that transfers and rewrites leave free.
+    pub reserve: u64,
     /// Counters.
     pub metrics: Arc<Metrics>,
 }
@@ -99,10 +99,18 @@ pub struct Group {
     pub peers: Arc<Peers>,
     /// Cancelled when the leader shows that this member has lost acknowledged entries (M8).
     pub set_back: CancellationToken,
+    /// Cancelled when this member should delete its stores to make room for an image.
+    pub lacks_room: CancellationToken,
     /// The time of the last message from a leader.
     pub followed_at: Mutex<Option<Duration>>,
     pub(super) shared: Arc<Shared>,
     pub(super) disk: Arc<dyn Disk>,
+    pub(super) reserve: u64,
+    pub(super) rewriter: Rewriter,
+    /// The time of the start.
+    pub(super) opened: Duration,
+    /// The bytes of the log before the last purge.
+    pub(super) log_bytes: AtomicU64,
     /// `None` during a reopening, and after the stop.
     pub(super) instance: watch::Sender<Option<Instance>>,
     /// The last membership in the log of the previous instance.
@@ -139,7 +147,8 @@ fn open_log(opening: &Opening) -> Result<Log, GroupError> {
         if let Some((applied, _)) = known(&opening.machine.position()).map_err(stopped)? {
             log.align(applied)?;
         }
-        disk::remove_if_there(&*opening.disk, IMAGE).map_err(stopped)?;
+        // An earlier release may have left this file.
+        disk::remove_if_there(&*opening.disk, "image.new").map_err(stopped)?;
     }
     Ok(log)
 }
@@ -164,6 +173,7 @@ impl Group {
             node,
             committed: true,
         }));
+        let rewriter = opening.machine.rewriter();
         let shared = Shared {
             peers: Arc::new(opening.peers),
             vote: Mutex::new(vote),
@@ -184,6 +194,11 @@ impl Group {
             peers: Arc::clone(&shared.peers),
             followed_at: Mutex::default(),
             set_back: CancellationToken::new(),
+            lacks_room: CancellationToken::new(),
+            reserve: opening.reserve,
+            rewriter,
+            opened: shared.peers.now(),
+            log_bytes: u64::MAX.into(),
             shared: Arc::new(shared),
             disk: opening.disk,
             instance: watch::Sender::new(None),
@@ -202,6 +217,7 @@ impl Group {
 
     /// Starts an instance.
     async fn begin(&self, election_timeout: Duration) -> Result<Raft, GroupError> {
+        self.peers.arrears.lock().abandoned = 0;
         let timeout_ms = millis(election_timeout);
         let config = Config {
             cluster_name: "dfs".to_owned(),
@@ -281,17 +297,16 @@ impl Group {
     /// Reopens, and installs an image in between if it is ahead of the tables.
     pub(super) async fn reopen_with(
         &self,
-        image: Option<(Place, Arc<dyn DiskFile>)>,
+        image: Option<(Place, Incoming)>,
     ) -> Result<(), GroupError> {
         let (timeout, shared) = (self.reopening.lock().await, &self.shared);
         if !self.end().await? {
             return Err(stopped("the master is going down"));
         }
         let mut installed = Ok(());
-        if let Some((_, file)) = image.filter(|(last, _)| last.index > self.applied()) {
+        if let Some((_, rows)) = image.filter(|(last, _)| last.index > self.applied()) {
             let shared = Arc::clone(shared);
-            let mut rows = BufReader::with_capacity(1 << 20, FileReader::of(file));
-            let installing = threads::blocking(move || shared.machine.lock().install(&mut rows));
+            let installing = threads::blocking(move || shared.machine.lock().adopt(rows));
             installed = installing.await.map_err(stopped).and_then(|at| {
                 let index = at.map_err(stopped)?.index;
                 self.shared.applied.lock().commands.0 = index;
@@ -466,75 +481,19 @@ impl Group {
         self.shared.reader.clone()
     }
 
-    /// Starts a checkpoint of the tables and purges the entries that earlier checkpoints cover.
-    pub async fn checkpoint(&self) -> Result<(), GroupError> {
-        let raft = self.raft()?;
-        self.shared.journal.sync_soon();
-        // Purge first: its syncs would queue behind the checkpoint's writes and stall all requests.
-        self.purge(&raft).await?;
-        // The machine is locked for long only while an image replaces its tables.
-        self.raft()?;
-        self.shared.machine.lock().checkpoint().map_err(stopped)?;
-        Ok(())
-    }
-
-    /// Purges the log up to the last checkpoint, or up to the entries that another member needs.
-    async fn purge(&self, raft: &Raft) -> Result<(), GroupError> {
-        let checkpointed = self.shared.reader.checkpointed().index;
-        let has_no_standbys = self.has_several_voters();
-        let sizes = self.shared.journal.with_free(move |log| {
-            if has_no_standbys {
-                log.hold(u32::MAX);
-            }
-            let bytes = log.segments.iter().map(|segment| u64::from(segment.bytes));
-            Ok((
-                log.purged().map_or(0, |place| place.index),
-                bytes.sum::<u64>(),
-            ))
-        });
-        let (purged, bytes) = sizes.await.map_err(stopped)?;
-        let upto = checkpointed.min(self.needed(purged, bytes));
-        if upto > purged {
-            raft.trigger().snapshot().await.map_err(stopped)?;
-            let noted = raft.wait(Some(NOTE_TIMEOUT));
-            let is_noted = |id: &super::types::EntryId| id.index + 1 >= upto;
-            // After a timeout, the purge ends at an earlier checkpoint.
-            let _ = noted
-                .metrics(|now| now.snapshot.as_ref().is_some_and(is_noted), "")
-                .await;
-            raft.trigger().purge_log(upto - 1).await.map_err(stopped)?;
-        }
-        Ok(())
-    }
-
-    /// The index after which other members need entries, as far as a log of `bytes` may grow.
-    fn needed(&self, purged: u64, bytes: u64) -> u64 {
-        let free = || self.disk.space().map_or(0, |space| space.free);
-        if !self.is_replicated() || bytes > RETAINED_BYTES_MAX.min(free() / 4) {
-            return u64::MAX;
-        }
-        let (peers, now) = (self.peers.all(), self.peers.now());
-        let others = self
-            .membership()
-            .members
-            .into_keys()
-            .filter(|id| *id != self.peers.member);
-        let needs = others.map(|id| match peers.get(&id) {
-            None => purged,
-            // A running member behind the log's start needs the entries after its image.
-            Some(peer) if peer.state.synced >= purged || peer.answers(now) => peer.state.synced,
-            Some(_) => u64::MAX,
-        });
-        needs.min().unwrap_or(u64::MAX)
-    }
-
     /// Stops: syncs the log, and writes a last checkpoint so that the next start has little to do.
     pub async fn stop(&self) -> Result<(), GroupError> {
         let _reopening = self.reopening.lock().await;
         let ended = self.end().await;
         self.shared.journal.stop().await;
         let shared = Arc::clone(&self.shared);
-        let closed = threads::blocking(move || shared.machine.lock().checkpoint_now().map(drop));
+        let arriving = self.arriving.try_lock().ok().and_then(|mut one| one.take());
+        let closed = threads::blocking(move || {
+            drop(arriving);
+            let mut machine = shared.machine.lock();
+            machine.rewriter().cancel();
+            machine.checkpoint_now().map(drop)
+        });
         closed.await.map_err(stopped)?.map_err(stopped)?;
         ended.map(drop)
     }

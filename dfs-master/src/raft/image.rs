@@ -1,24 +1,32 @@
-//! Reads an image of the tables in parts on a thread, and a stored image as a stream.
+//! Reads an image of the tables in parts on a thread, and holds the state of an arriving one.
 
 use bytes::{Bytes, BytesMut};
-use dfs_host::{disk::DiskFile, threads};
-use dfs_meta::reader::Image;
+use dfs_host::threads;
+use dfs_meta::{apply::Incoming, reader::Image};
 use dfs_proto::{error::FsError, log::STANDBY_PART_MAX};
-use std::{io, sync::Arc};
+use std::{io, time::Duration};
 use tokio::sync::{Semaphore, mpsc};
 
 /// Parts that are read ahead.
-const AHEAD: usize = 2;
+const AHEAD: usize = 16;
 
-/// The file that collects an image until it is installed.
-pub(super) const IMAGE: &str = "image.new";
-
-/// An image that is being received.
+/// The latest image that this member has begun to receive.
 pub(super) struct Arriving {
     /// The sender's process and stream.
     pub(super) of: (u64, u64),
-    pub(super) file: Arc<dyn DiskFile>,
     pub(super) bytes: u64,
+    /// The time of the last part.
+    pub(super) at: Duration,
+    pub(super) stage: Stage,
+}
+
+/// The fate of an arriving image.
+pub(super) enum Stage {
+    /// The rows so far, and the free bytes of the disk at their start.
+    Loading(Box<Incoming>, u64),
+    Installed,
+    /// It has failed for this reason. The disk had so many free bytes without it.
+    Failed(String, u64),
 }
 
 type Read = Result<Bytes, FsError>;
@@ -40,6 +48,17 @@ impl ImageParts {
     /// The next part, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Bytes>, FsError> {
         self.0.recv().await.transpose()
+    }
+
+    /// The next part, joined with those that are read already. Empty at the end.
+    pub(super) async fn ready(&mut self) -> Result<Bytes, FsError> {
+        let mut parts = Vec::new();
+        self.0.recv_many(&mut parts, AHEAD).await;
+        Ok(parts
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?
+            .concat()
+            .into())
     }
 }
 
@@ -94,26 +113,5 @@ impl io::Write for Parts {
             true => Ok(()),
             false => self.send(),
         }
-    }
-}
-
-/// Adapts a disk file to sequential `Read`.
-pub struct FileReader {
-    file: Arc<dyn DiskFile>,
-    offset: u64,
-}
-
-impl FileReader {
-    /// Reads a file from its start.
-    pub fn of(file: Arc<dyn DiskFile>) -> FileReader {
-        FileReader { file, offset: 0 }
-    }
-}
-
-impl io::Read for FileReader {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(into, self.offset)?;
-        self.offset += read as u64;
-        Ok(read)
     }
 }

@@ -482,6 +482,7 @@ impl Log {
         {
             self.entries.pop_front();
         }
+        self.entries.shrink_to(self.entries.len() * 4 + 4096);
         self.memberships.retain(|(at, _)| at.index > place.index);
         self.anchor.purged = Some(place);
         self.anchor.membership = membership;

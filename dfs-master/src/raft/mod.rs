@@ -2,10 +2,14 @@
 //!
 //! - `segment`, `votes`, `log`, `reading`, `recover`, `shipping` and `journal` store entries.
 //! - `types`, `shared`, `store`, `machine` and `network` implement openraft's traits.
+//! - `transfer` sends entries and images, `arrival` loads an image, and `arrears` tracks lagging members.
+//! - `retention` and `shrink` return the space of the log and of the tables.
 //! - `group`, `term`, `receive`, `history` and `peers` are the facade. They expose no openraft type.
 //!
 //! docs/internals/masters.md lists the guards around openraft, such as G2.
 
+mod arrears;
+mod arrival;
 mod fault;
 mod group;
 mod history;
@@ -20,11 +24,14 @@ mod peers;
 mod reading;
 mod receive;
 mod recover;
+mod retention;
 mod segment;
 mod shared;
 mod shipping;
+mod shrink;
 mod store;
 mod term;
+mod transfer;
 mod types;
 mod votes;
 
@@ -33,7 +40,7 @@ mod log_tests;
 
 pub use fault::{GroupError, LogError};
 pub use group::{ELECTION_TIMEOUT_MIN, Group, Opening, Origin};
-pub use image::{FileReader, ImageParts};
+pub use image::ImageParts;
 pub use peers::{ANSWERS_FOR, Contact, Peer, Peers};
 pub use receive::Staged;
 pub use shipping::{Copied, Kinship, place_segment, rebuild, seize};

@@ -3,9 +3,9 @@
 //! Appends are sent one after another, so that each follower has one in flight.
 
 use super::{
-    image::ImageParts,
     machine::TakenImage,
     peers::Peers,
+    transfer::{Failed, Transfer},
     types::{TypeConfig, Vote, encode, entry_id, place, raft_vote, record_of, stored, stored_vote},
 };
 use bytes::Bytes;
@@ -13,9 +13,8 @@ use dfs_meta::reader::Image;
 use dfs_proto::{
     error::FsError,
     log::record::{Kind, Place, Vote as StoredVote},
-    payload::Payload,
-    service::{AppendReply, Campaign, Envelope, StreamPart},
-    wire::{DialError, within},
+    service::{AppendReply, Campaign, Envelope},
+    wire::within,
 };
 use futures::{
     Stream, StreamExt,
@@ -34,16 +33,11 @@ use openraft::{
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
-use tarpc::client::RpcError;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum bytes of entries in one call.
-const PART_BYTES_MAX: usize = 6 << 20;
-/// The deadline of a call.
+/// The deadline of a small call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The deadline for installing an image. A later attempt finds it installed.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The time for which the news of a commit waits for entries that would carry it.
 const COMMIT_DELAY: Duration = Duration::from_millis(10);
@@ -52,23 +46,6 @@ const COMMIT_DELAY: Duration = Duration::from_millis(10);
 pub(super) type WireEntry = (Kind, Place, Bytes);
 
 type Replies<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
-
-/// Why a call failed. Raft retries it after a pause.
-#[derive(Debug, thiserror::Error)]
-enum Failed {
-    #[error(transparent)]
-    Dial(#[from] DialError),
-    #[error(transparent)]
-    Call(#[from] RpcError),
-    #[error(transparent)]
-    Refused(#[from] FsError),
-    #[error(transparent)]
-    Encode(#[from] io::Error),
-    #[error("this master does not campaign")]
-    Abstains,
-    #[error("it does not reply")]
-    Silent,
-}
 
 impl From<Failed> for Unreachable<TypeConfig> {
     fn from(failed: Failed) -> Self {
@@ -91,7 +68,7 @@ pub(super) struct Network {
 pub(super) struct Connection {
     network: Network,
     member: u32,
-    recorded: String,
+    transfer: Transfer,
     is_for_heartbeats: bool,
 }
 
@@ -102,7 +79,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         Connection {
             network: self.clone(),
             member,
-            recorded: record_of(record).address,
+            transfer: Transfer::to(Arc::clone(&self.peers), member, record_of(record).address),
             is_for_heartbeats: false,
         }
     }
@@ -117,7 +94,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 impl Connection {
     fn address(&self) -> String {
-        self.network.peers.address(self.member, &self.recorded)
+        self.transfer.address()
     }
 
     fn envelope(&self, vote: &Vote) -> Envelope {
@@ -153,25 +130,27 @@ impl Connection {
             let call = link.heartbeat(within(CALL_TIMEOUT), envelope, previous, commit);
             return Ok(call.await??);
         }
-        let link = peers.bulk_link(&self.address()).await?;
         let records = request.entries.iter().map(|entry| {
             stored(entry).map(|record| (record.kind, record.place, record.payload.into()))
         });
         let records = records.collect::<io::Result<Vec<WireEntry>>>()?;
         let last = records.last().map(|record| record.1).or(previous);
-        let (mut rest, mut offset) = (Bytes::from(encode(&records)?), 0);
-        let stream = peers.next_stream();
-        loop {
-            let bytes = rest.split_to(rest.len().min(PART_BYTES_MAX));
-            let part = part_of(stream, &mut offset, bytes, rest.is_empty());
-            let call = link.append(within(CALL_TIMEOUT), envelope, previous, commit, part);
-            if let Some(reply) = call.await?? {
-                if reply == AppendReply::Success {
-                    self.note_acknowledged(envelope.vote, last);
-                }
-                return Ok(reply);
-            }
+        if !records.is_empty() {
+            self.transfer
+                .require_log_after(previous.unwrap_or_default().index)?;
         }
+        let reply = self
+            .transfer
+            .entries(envelope, previous, commit, encode(&records)?.into())
+            .await;
+        if matches!(reply, Ok(AppendReply::Success)) {
+            self.note_acknowledged(envelope.vote, last);
+        }
+        // The news of a commit also reaches a member that waits for an image.
+        if !records.is_empty() {
+            self.transfer.note_result(&reply);
+        }
+        reply
     }
 
     async fn canvass(
@@ -198,43 +177,19 @@ impl Connection {
     }
 
     async fn send_image(&self, vote: Vote, image: TakenImage) -> Result<StoredVote, Failed> {
-        let (peers, envelope) = (&self.network.peers, self.envelope(&vote));
-        let link = peers.bulk_link(&self.address()).await?;
-        let last = image
-            .meta
-            .last_log_id
-            .as_ref()
-            .map(place)
-            .unwrap_or_default();
-        let (stream, mut offset) = (peers.next_stream(), 0);
-        let mut send = async |bytes: Option<Bytes>| -> Result<StoredVote, Failed> {
-            let is_last = bytes.is_none();
-            let part = part_of(stream, &mut offset, bytes.unwrap_or_default(), is_last);
-            let timeout = if is_last {
-                INSTALL_TIMEOUT
-            } else {
-                CALL_TIMEOUT
-            };
-            Ok(link.image(within(timeout), envelope, last, part).await??)
-        };
-        // An empty first part shows whether the member is ready, before a thread reads the tables.
-        let mut theirs = send(Some(Bytes::new())).await?;
-        tracing::info!(
-            to = self.address(),
-            index = last.index,
-            "sending an image of the tables"
+        let (envelope, last) = (
+            self.envelope(&vote),
+            image.meta.last_log_id.as_ref().map(place),
         );
-        let mut parts = ImageParts::of(image.snapshot)?;
-        while theirs == envelope.vote {
-            let bytes = parts.next().await?;
-            let is_last = bytes.is_none();
-            theirs = send(bytes).await?;
-            if is_last && theirs == envelope.vote {
-                self.note_acknowledged(theirs, Some(last));
-                break;
-            }
+        let sent = self
+            .transfer
+            .image(envelope, last.unwrap_or_default(), image.snapshot)
+            .await;
+        self.transfer.note_result(&sent);
+        if sent.as_ref().is_ok_and(|theirs| *theirs == envelope.vote) {
+            self.note_acknowledged(envelope.vote, last);
         }
-        Ok(theirs)
+        sent
     }
 
     async fn resign(&self, request: TransferLeaderRequest<TypeConfig>) -> Result<(), Failed> {
@@ -244,18 +199,6 @@ impl Connection {
         Ok(link
             .hand_over(within(CALL_TIMEOUT), envelope, successor, last)
             .await??)
-    }
-}
-
-/// The part at `offset`, which then moves behind it.
-fn part_of(stream: u64, offset: &mut u64, bytes: Bytes, is_last: bool) -> StreamPart {
-    let at = *offset;
-    *offset += bytes.len() as u64;
-    StreamPart {
-        stream,
-        offset: at,
-        bytes: Payload(bytes),
-        is_last,
     }
 }
 

@@ -1,6 +1,9 @@
 //! The other masters: their latest states, the addresses at which they answer, and the links.
 
-use super::history::History;
+use super::{
+    arrears::{Arrears, KEEPS_UP_WITHIN, LAG_MAX},
+    history::History,
+};
 use dfs_host::clock::Clock;
 use dfs_proto::{
     id::FilesystemId,
@@ -119,6 +122,8 @@ pub struct Peers {
     pub abstains: AtomicBool,
     /// See [`PeerReport::is_clone`]. Such a master neither votes nor takes entries.
     pub is_copy: AtomicBool,
+    /// Locked last.
+    pub(super) arrears: Mutex<Arrears>,
     /// By process. Locked after `known`.
     doubles: Mutex<BTreeMap<u64, Double>>,
     clock: Arc<dyn Clock>,
@@ -152,6 +157,7 @@ impl Peers {
             history: Mutex::new(History::of(lineage)),
             abstains: AtomicBool::new(false),
             is_copy: AtomicBool::new(false),
+            arrears: Mutex::default(),
             doubles: Mutex::default(),
             clock,
             known: Mutex::default(),
@@ -297,6 +303,44 @@ impl Peers {
             self.news.notify_waiters();
         }
         true
+    }
+
+    /// Records the progress of a master of the same history, and the last entry that this one has applied.
+    pub fn note_progress(&self, state: &MemberState, applied: u64) {
+        let (now, mut arrears) = (self.now(), self.arrears.lock());
+        arrears.note_commit(now, applied.max(state.epoch.map_or(0, |_| state.applied)));
+        arrears.note_report(now, state.member, state.applied.min(state.synced));
+    }
+
+    /// Says why a member does not keep up, as the predicate of a sentence (M19). `matched` is the
+    /// last entry that it has acknowledged to this master.
+    pub fn behind(&self, state: &MemberState, matched: u64) -> Option<String> {
+        let heard = self.known.lock().get(&state.member).map(|peer| peer.heard);
+        let synced = state.synced.max(matched);
+        // The first state of a process predates the replay of its log.
+        let replays = Duration::from_millis(state.up_ms) < KEEPS_UP_WITHIN
+            && synced.saturating_sub(state.applied) <= LAG_MAX;
+        let reached = if replays {
+            synced
+        } else {
+            synced.min(state.applied)
+        };
+        self.arrears
+            .lock()
+            .describe(state.member, reached, heard.unwrap_or_else(|| self.now()))
+    }
+
+    /// A number that changes while bytes reach a member, or while it works off its backlog. With
+    /// `counts_answers`, each of its answers changes the number too.
+    pub(super) fn progress(&self, member: u32, address: &str, counts_answers: bool) -> u64 {
+        let work = self.known.lock().get(&member).map_or(0, |peer| {
+            let answered = peer
+                .answered_at
+                .filter(|_| counts_answers)
+                .unwrap_or_default();
+            peer.state.applied.wrapping_add(answered.as_secs())
+        });
+        work.wrapping_add(self.pool.progress(&parsed(address), true))
     }
 
     /// Whether the sender is a clone, or another process with its member id answers (M8).

@@ -5,8 +5,19 @@ use super::{
     log::{Located, Log, Stored},
     segment::segment_name,
 };
-use dfs_proto::log::record::{read_record, record_bytes};
-use std::ops::{Bound, RangeBounds};
+use dfs_host::disk::DiskFile;
+use dfs_proto::log::record::{Life, read_record, record_bytes};
+use std::{
+    ops::{Bound, RangeBounds},
+    sync::Arc,
+};
+
+/// An entry with its file, which can be read without the log.
+pub(super) struct Found {
+    entry: Located,
+    file: Arc<dyn DiskFile>,
+    life: Life,
+}
 
 impl Log {
     /// Reads the retained entries in `range`.
@@ -21,6 +32,14 @@ impl Log {
         range: impl RangeBounds<u64>,
         bytes_max: usize,
     ) -> Result<Vec<Stored>, LogError> {
+        self.find(range, bytes_max)
+            .iter()
+            .map(Found::read)
+            .collect()
+    }
+
+    /// Locates the entries of [`Log::read_upto`].
+    pub(super) fn find(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> Vec<Found> {
         let mut bytes = 0usize;
         let fits = |entry: &&Located| {
             let before = bytes;
@@ -39,23 +58,29 @@ impl Log {
             .iter()
             .skip(skipped)
             .take_while(|e| range.contains(&e.place.index));
-        wanted
-            .take_while(fits)
-            .map(|entry| self.fetch(entry))
-            .collect()
-    }
-
-    fn fetch(&self, entry: &Located) -> Result<Stored, LogError> {
-        let name = segment_name(entry.at.segment);
         let oldest = self.segments.front().map_or(0, |segment| segment.sequence);
-        let slot = usize::try_from(entry.at.segment - oldest).expect("32 bits");
+        let found = wanted.take_while(fits).map(|&entry| {
+            let segment =
+                &self.segments[usize::try_from(entry.at.segment - oldest).expect("32 bits")];
+            Found {
+                entry,
+                file: Arc::clone(&segment.file),
+                life: segment.life,
+            }
+        });
+        found.collect()
+    }
+}
+
+impl Found {
+    /// Reads the entry. That also fails if its segment was recycled meanwhile.
+    pub(super) fn read(&self) -> Result<Stored, LogError> {
+        let (entry, name) = (&self.entry, segment_name(self.entry.at.segment));
         let payload_bytes = usize::try_from(entry.payload_bytes).expect("32 bits");
         let mut bytes = vec![0u8; record_bytes(payload_bytes)];
-        let read = self.segments[slot]
-            .file
-            .read_at(&mut bytes, u64::from(entry.at.offset));
+        let read = self.file.read_at(&mut bytes, u64::from(entry.at.offset));
         read.map_err(|source| LogError::io("read", &name, source))?;
-        let good = read_record(&bytes, self.segments[slot].life)
+        let good = read_record(&bytes, self.life)
             .filter(|found| found.header.place == entry.place)
             .ok_or_else(|| {
                 let at = u64::from(entry.at.offset);

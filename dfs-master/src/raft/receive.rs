@@ -2,12 +2,11 @@
 
 use super::{
     group::Group,
-    image::{Arriving, IMAGE},
     log::Stored,
     network::WireEntry,
     types::{Entry, decode, entry, entry_id, place, raft_vote, stored_vote},
 };
-use dfs_host::{disk, task, threads};
+use dfs_host::task;
 use dfs_proto::{
     error::FsError,
     log::record::{Place, Vote},
@@ -21,6 +20,11 @@ use std::{fmt::Display, sync::Arc};
 
 /// Maximum bytes of the entries of one append: 512 commands of the largest size.
 const APPEND_BYTES_MAX: u64 = 1 << 31;
+
+/// A follower takes no entries while more than these wait for its applier. They are held in memory,
+/// and would delay its start as a leader.
+const BACKLOG_BYTES_MAX: usize = 4 << 20;
+const BACKLOG_ENTRIES_MAX: usize = 4096;
 
 /// The incomplete entries of one link, with their stream's number.
 #[derive(Default)]
@@ -185,9 +189,30 @@ impl Group {
         let Some(bytes) = staged.add(part)? else {
             return Ok(None);
         };
+        self.await_applier().await?;
         let entries = entries_after(previous, &bytes, envelope.vote)?;
         let passing = self.pass_on(envelope.vote, (previous, commit), entries);
         passing.await.map(Some)
+    }
+
+    /// Waits until the backlog is small, or until only further entries can commit it.
+    async fn await_applier(&self) -> Result<(), FsError> {
+        let is_small = || {
+            let recent = self.shared.recent.lock();
+            recent.len() <= BACKLOG_ENTRIES_MAX
+                && recent.iter().map(|(_, bytes)| bytes).sum::<usize>() <= BACKLOG_BYTES_MAX
+        };
+        if !is_small() {
+            let waiting = self.raft().map_err(later)?.wait(None);
+            waiting
+                .metrics(
+                    |now| now.last_applied >= now.local_committed || is_small(),
+                    "",
+                )
+                .await
+                .map_err(later)?;
+        }
+        Ok(())
     }
 
     /// Answers a candidate.
@@ -246,7 +271,7 @@ impl Group {
         reply.map_err(later)?.map_err(later)
     }
 
-    /// Stores a part of an image, and installs the image with the last one (G2). Returns the vote.
+    /// Loads a part of an image, and installs the image with the last one (G2). Returns the vote.
     pub async fn receive_image(
         self: &Arc<Self>,
         envelope: Envelope,
@@ -260,40 +285,9 @@ impl Group {
         }
         // A cancelled call must not interrupt the installation.
         let group = Arc::clone(self);
-        let storing = task::spawn(async move { group.store(envelope.process, last, part).await });
+        let storing = task::spawn(async move { group.load(envelope.process, last, part).await });
         storing.await.map_err(later)??;
         Ok(envelope.vote)
-    }
-
-    async fn store(&self, process: u64, last: Place, part: StreamPart) -> Result<(), FsError> {
-        let (mut arriving, of) = (self.arriving.lock().await, (process, part.stream));
-        let (disk, is_last) = (Arc::clone(&self.disk), part.is_last);
-        let earlier =
-            arriving.take_if(|one| part.offset == 0 || (one.of, one.bytes) == (of, part.offset));
-        let earlier = earlier.filter(|_| part.offset > 0);
-        if earlier.is_none() && part.offset > 0 {
-            return Err(invalid("the part does not continue its stream"));
-        }
-        let writing = threads::blocking(move || {
-            let file = match earlier {
-                Some(earlier) => earlier.file,
-                None => disk::remove_if_there(&*disk, IMAGE).and_then(|()| disk.create(IMAGE))?,
-            };
-            if let Err(full) = file.write_at(&[&part.bytes.0], part.offset) {
-                return disk.remove(IMAGE).and(Err(full));
-            }
-            let bytes = part.offset + part.bytes.0.len() as u64;
-            Ok(Arriving { of, file, bytes })
-        });
-        let written = writing.await.map_err(later)?.map_err(later)?;
-        if !is_last {
-            *arriving = Some(written);
-            return Ok(());
-        }
-        let installed = self.reopen_with(Some((last, written.file))).await;
-        let disk = Arc::clone(&self.disk);
-        let _ = threads::blocking(move || disk.remove(IMAGE)).await;
-        installed.map_err(later)
     }
 }
 

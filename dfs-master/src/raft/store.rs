@@ -2,6 +2,7 @@
 
 use super::{
     journal::{Due, Job},
+    reading::Found,
     shared::Shared,
     types::{
         Entry, EntryId, TypeConfig, Vote, entry, entry_id, our_index, place, raft_vote, stored,
@@ -9,6 +10,7 @@ use super::{
     },
 };
 use crate::{config::SyncMode, metrics::Metrics};
+use dfs_host::threads;
 use openraft::{
     EntryPayload,
     storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage},
@@ -63,13 +65,16 @@ impl Store {
             return Ok(cached);
         }
         let ours = our_index(older.start)..older.end.saturating_add(1);
-        let journal = &self.shared.journal;
-        let found = journal.with_free(move |log| log.read_upto(ours, bytes_max));
-        let mut entries = found
-            .await?
-            .iter()
-            .map(entry)
-            .collect::<io::Result<Vec<_>>>()?;
+        let journal = self.shared.journal.clone();
+        // Old entries may not be cached, so neither the runtime nor an append waits for them (M11).
+        let reading = threads::blocking(move || {
+            let found = journal.with(|log| Ok(log.find(ours.clone(), bytes_max)))?;
+            let read: Result<Vec<_>, _> = found.iter().map(Found::read).collect();
+            // Only a failure under the lock is damage, and not a purge.
+            let read = read.or_else(|_| journal.with(|log| log.read_upto(ours, bytes_max)))?;
+            read.iter().map(entry).collect::<io::Result<Vec<_>>>()
+        });
+        let mut entries = reading.await??;
         if bytes_max == usize::MAX {
             entries.extend(cached);
         }

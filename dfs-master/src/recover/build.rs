@@ -12,9 +12,7 @@ use crate::{
     folder::{self, FOUNDER, Home},
     leadership::{Proposer, unexpected},
     metrics::Metrics,
-    raft::{
-        Copied, FileReader, Group, GroupError, LogError, Opening, Origin, Peers, rebuild, seize,
-    },
+    raft::{Copied, Group, GroupError, LogError, Opening, Origin, Peers, rebuild, seize},
 };
 use dfs_host::{
     clock::Clock,
@@ -27,13 +25,11 @@ use dfs_meta::{
     tables::{rows::SecurityRow, txn::Rows},
 };
 use dfs_proto::{error::FsError, id::FilesystemId, time::Timestamp, wire::Keyring};
-use std::{io::BufReader, io::Read, path::Path, sync::Arc};
+use std::{io::Read, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
 /// Minion ids to skip.
 const MINIONS_SKIPPED: u32 = 100;
-/// Temporary file for the snapshot until it is installed in the tables.
-const SNAPSHOT: &str = "snapshot.new";
 /// Size of log segments that are created rather than copied.
 pub(super) const SEGMENT_BYTES: u32 = 16 << 20;
 
@@ -89,20 +85,13 @@ pub async fn build(
     let (machine, copied) = match source {
         Source::StandbyCopy(offer) => {
             let copied = offer.segments(&*disk).await?;
-            let file = disk.create(SNAPSHOT)?;
-            offer.snapshot(&*file).await?;
-            let rows = FileReader::of(file);
-            let bytes = Some(offer.standby.kept.snapshot_bytes);
-            let name = format!("keepsake/snapshot-{:016x}", offer.standby.kept.snapshot);
-            let machine = install(&tables, rows, bytes, &at, &name)?;
-            disk.remove(SNAPSHOT)?;
-            (machine, copied)
+            (offer.tables(&tables).await?, copied)
         }
         Source::Backup(path) => {
             let rows = std::fs::File::open(path)?;
             // A pipe has no length.
             let bytes = Some(rows.metadata()?.len()).filter(|bytes| *bytes > 0);
-            (install(&tables, rows, bytes, &at, "the backup")?, None)
+            (install(&tables, rows, bytes, &at)?, None)
         }
     };
     let position = machine.position();
@@ -151,12 +140,11 @@ fn install(
     rows: impl Read,
     bytes: Option<u64>,
     at: &str,
-    name: &str,
 ) -> Result<Machine, RecoverError> {
-    let damaged = |damage| RecoverError::tables(at, name, damage);
+    let damaged = |damage| RecoverError::tables(at, "the backup", damage);
     let mut machine = Machine::open(tables, TableSettings::default()).map_err(damaged)?;
     let progress = Progress::begin("loading the tables", Unit::Bytes, bytes);
-    let mut rows = BufReader::with_capacity(1 << 20, progress.reading(rows));
+    let mut rows = progress.reading(rows);
     machine.install(&mut rows).map_err(damaged)?;
     Ok(machine)
 }
@@ -239,6 +227,7 @@ async fn begin(
             random,
         ),
         sync: SyncMode::Group,
+        reserve: 0,
         segment_bytes: SEGMENT_BYTES,
         metrics: Arc::clone(&metrics),
     });

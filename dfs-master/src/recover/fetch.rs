@@ -6,6 +6,7 @@ use dfs_host::{
     disk::{Disk, DiskFile},
     progress::{Progress, Unit},
 };
+use dfs_meta::apply::{Machine, Settings, Storage};
 use dfs_proto::{
     error::BlockError,
     log::{StandbyCopy, StandbyFile, record::SEGMENT_HEADER_BYTES},
@@ -101,18 +102,28 @@ impl Offer {
         }
     }
 
-    /// Copies the snapshot to a new file.
-    pub(super) async fn snapshot(&self, to: &dyn DiskFile) -> Result<(), RecoverError> {
-        let expected = self.standby.kept.snapshot_bytes;
+    /// Streams the snapshot into empty tables.
+    pub(super) async fn tables(&self, storage: &Storage) -> Result<Machine, RecoverError> {
+        let (expected, mut came) = (self.standby.kept.snapshot_bytes, 0);
+        let name = format!("keepsake/snapshot-{:016x}", self.standby.kept.snapshot);
+        let damaged = |damage| RecoverError::tables(&self.at, &name, damage);
         let progress = Progress::begin("fetching the snapshot", Unit::Bytes, Some(expected));
-        let came = self.copy(StandbyFile::Snapshot, to, 0, &progress).await?;
-        match came == expected {
-            true => Ok(()),
-            false => Err(self.damaged(format!(
-                "keepsake/snapshot-{:016x} has {came} bytes instead of {expected}",
-                self.standby.kept.snapshot
-            ))),
+        let mut machine = Machine::open(storage, Settings::default()).map_err(damaged)?;
+        let mut rows = machine.rewriter().receive().map_err(damaged)?;
+        loop {
+            let part = self.read(StandbyFile::Snapshot, came).await?;
+            if part.is_empty() {
+                break;
+            }
+            rows.extend(&part).map_err(damaged)?;
+            came += part.len() as u64;
+            progress.at(came);
         }
+        if came != expected {
+            return Err(self.damaged(format!("{name} has {came} bytes instead of {expected}")));
+        }
+        machine.adopt(rows).map_err(damaged)?;
+        Ok(machine)
     }
 
     /// Copies the log segments to `disk`. Returns `None` if the snapshot covers all their entries.

@@ -353,7 +353,6 @@ async fn make(
             // If the removal fails, the next attempt rejects the leftover by name.
             let _ = fs::remove_dir_all(data.join(folder));
         }
-        let _ = fs::remove_file(data.join("snapshot.new"));
     }
     let mut made = made?;
     made.newer = made.newer.filter(|newer| newer.index > discarded);

@@ -147,7 +147,13 @@ impl Outgoing {
     /// Drops the streams that have been idle for a minute.
     pub fn sweep(&self, now: Duration) {
         let mut all = self.all.lock();
-        all.retain(|_, entry| now < entry.used + IDLE_TIMEOUT);
+        all.retain(|_, entry| {
+            // The wait for this master's own disk is no idle time.
+            if entry.stream.try_lock().is_err() {
+                entry.used = now;
+            }
+            now < entry.used + IDLE_TIMEOUT
+        });
     }
 }
 

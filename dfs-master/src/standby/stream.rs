@@ -21,8 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// Maximum duration of a standby minion's long poll.
 const HANG: Duration = Duration::from_millis(2500);
-/// Maximum wait of a backup for its checkpoint.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval at which a backup checks for its checkpoint.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn stopped(error: GroupError) -> FsError {
@@ -199,17 +198,11 @@ pub(crate) async fn backup(
 
 async fn begin_backup(standby: &StandbyState) -> Result<(Recipient, StreamSpot), FsError> {
     let upto = standby.reader.applied();
-    let until = Instant::now() + CHECKPOINT_TIMEOUT;
     while standby.reader.checkpointed().index < upto {
         if let Some(why) = standby.reader.checkpoint_failure() {
             return Err(FsError::Unavailable(format!(
                 "the tables cannot be written: {why}"
             )));
-        }
-        if Instant::now() > until {
-            return Err(FsError::Unavailable(
-                "the tables take too long to write".to_owned(),
-            ));
         }
         standby.host.group.checkpoint().await.map_err(stopped)?;
         sleep(POLL_INTERVAL).await;

@@ -11,7 +11,7 @@ use dfs_proto::{
     id::{FilesystemId, MinionId},
     log::{StandbyReply, StandbyRequest},
     service::ControlClient,
-    wire::{Address, Pool, within},
+    wire::{Address, Pool, unless_silent, within},
 };
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
@@ -20,8 +20,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// Timeout of a poll. The master holds an idle poll for 2.5 s.
-const TIMEOUT: Duration = Duration::from_secs(6);
+/// A poll fails after this much silence. The master holds an idle poll for 2.5 s.
+const SILENCE_MAX: Duration = Duration::from_secs(6);
+/// The deadline of a poll whose reply keeps arriving; the longest that the wire carries.
+const DEADLINE: Duration = Duration::from_secs(600);
 /// Interval between polls, unless there is a backlog.
 const PACE: Duration = Duration::from_millis(100);
 /// Interval between syncs.
@@ -132,16 +134,18 @@ impl Follower {
             have,
             receipt,
         };
-        let answer = match client.keep(within(TIMEOUT), keep).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => {
+        let progress = || self.control.progress(&peer, false);
+        let polling = unless_silent(SILENCE_MAX, progress, client.keep(within(DEADLINE), keep));
+        let answer = match polling.await.and_then(Result::ok) {
+            Some(Ok(answer)) => answer,
+            Some(Err(error)) => {
                 let expected = matches!(error, FsError::UnknownMinion(_));
                 if !expected {
                     tracing::debug!("cannot fetch the master's log: {error}");
                 }
                 return Err(());
             }
-            Err(_) => {
+            None => {
                 self.control.drop_link(&peer);
                 return Err(());
             }

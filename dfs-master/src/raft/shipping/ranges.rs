@@ -59,8 +59,10 @@ impl Log {
     /// The segment with the entry after `index`; the newest if there is none yet.
     pub(crate) fn segment_after(&self, index: u64) -> u32 {
         let newest = self.segments.back().expect("there is always a segment");
-        let mut later = self.entries.iter();
-        let first = later.find(|entry| entry.place.index > index);
+        let first = self.entries.get(
+            self.entries
+                .partition_point(|entry| entry.place.index <= index),
+        );
         first.map_or(newest.sequence, |entry| entry.at.segment)
     }
 
