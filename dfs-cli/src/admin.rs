@@ -204,10 +204,18 @@ impl Admin {
         if self.relayed.is_none() && self.revision < GROUP_REVISION {
             return Ok(None);
         }
-        match ask!(self, "the masters", masters()).await {
-            Err(Failure::Untrusted(_)) if self.relayed.is_some() => Ok(None),
-            listed => listed.map(Some),
+        let mut group = match ask!(self, "the masters", masters()).await {
+            Err(Failure::Untrusted(_)) if self.relayed.is_some() => return Ok(None),
+            listed => listed?,
+        };
+        if self.revision >= SIZE_REVISION && group.masters.len() > 1 {
+            for (member, why) in ask!(self, "the masters", masters_behind()).await? {
+                if let Some(one) = group.masters.iter_mut().find(|one| one.member == member) {
+                    one.behind = Some(why);
+                }
+            }
         }
+        Ok(Some(group))
     }
 
     /// Rejects the calls of revision 4 for an earlier master, which would close the link.

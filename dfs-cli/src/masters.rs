@@ -122,7 +122,7 @@ pub(crate) async fn relieve(
         .masters
         .iter()
         .filter(is_fit)
-        .min_by_key(|one| one.lag)
+        .min_by_key(|one| (!one.keeps_up(), one.lag))
     {
         Some(successor) if group.leader().is_some_and(|one| leaves(one.member)) => {
             lead(admin, successor).await

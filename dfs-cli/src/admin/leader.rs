@@ -244,7 +244,10 @@ fn has_majority(group: &GroupStatus) -> bool {
 /// Says how many voters answer, and what further losses would mean.
 pub(crate) fn margin(group: &GroupStatus) -> String {
     let (answering, all) = group.voters();
-    format!("{answering} of {all} answer; {}", group.margin())
+    match group.keeping_up() {
+        fewer if fewer < answering => format!("{fewer} of {all} keep up; {}", group.margin()),
+        _ => format!("{answering} of {all} answer; {}", group.margin()),
+    }
 }
 
 /// A table of the masters.
@@ -260,12 +263,17 @@ pub(crate) fn table(group: &GroupStatus) -> String {
                 "-".to_owned()
             }
         };
+        let state = if master.keeps_up() {
+            "answers"
+        } else {
+            "behind"
+        };
         let cells = [
             group.name(master),
             master.role.word().to_owned(),
-            master.silent_ms.map_or("answers".to_owned(), |ms| {
-                format!("silent for {}", span(ms))
-            }),
+            master
+                .silent_ms
+                .map_or(state.to_owned(), |ms| format!("silent for {}", span(ms))),
             measured(thousands(master.lag)),
             measured(format!(
                 "{}.{} ms",
@@ -283,5 +291,12 @@ pub(crate) fn table(group: &GroupStatus) -> String {
                 .collect(),
         );
     }
-    table.render()
+    let mut text = table.render();
+    for master in &group.masters {
+        if let Some(why) = &master.behind {
+            text += &printable(format!("{} {why}", group.name(master)).as_bytes());
+            text.push('\n');
+        }
+    }
+    text
 }

@@ -81,6 +81,7 @@ pub(crate) fn masters(group: &GroupStatus) -> Value {
             "pid": one.pid,
             "build": one.build,
             "lag": one.lag,
+            "behind": one.behind,
             "sync_us": one.sync_us,
             "page": one.page,
         })

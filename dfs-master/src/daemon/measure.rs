@@ -28,8 +28,8 @@ pub(super) fn member(member: &Member, scrape: &mut Scrape<'_>) {
         "Times that this master has begun to lead.",
         metrics.leaderships.load(Ordering::Relaxed),
     );
-    let (answering, voters) = status.voters();
-    let spare = i64::try_from(answering).unwrap_or(0) - i64::try_from(voters / 2 + 1).unwrap_or(0);
+    let (counting, (_, voters)) = (status.keeping_up(), status.voters());
+    let spare = i64::try_from(counting).unwrap_or(0) - i64::try_from(voters / 2 + 1).unwrap_or(0);
     scrape.gauge(
         "dfs_master_tolerated_losses",
         "Voters that may still fail before changes stop.",

@@ -33,7 +33,7 @@ pub(crate) async fn hindrances(
         let others = others.map(|one| {
             (
                 one.machine.clone(),
-                one.silent_ms.is_none() && one.lag <= LAG_MAX && !away.contains(&one.machine),
+                one.keeps_up() && one.lag <= LAG_MAX && !away.contains(&one.machine),
             )
         });
         require(

@@ -101,7 +101,7 @@ pub(crate) fn list(leader: &Leader) -> Result<Vec<MachineStatus>, FsError> {
         machine.masters.insert(one.member, one.role);
         let presence = match one.silent_ms {
             Some(_) => Presence::Down,
-            None if one.lag > LAG_MAX => Presence::Starting,
+            None if one.lag > LAG_MAX || !one.keeps_up() => Presence::Starting,
             None => Presence::Up,
         };
         add_daemon(machine, Some(&one.address), &one.build, presence);

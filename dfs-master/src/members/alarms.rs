@@ -54,6 +54,17 @@ fn of_availability(status: &GroupStatus, away: &BTreeSet<String>) -> Vec<Problem
             _ => Problem::LearnerSilent { name },
         });
     }
+    for one in status
+        .masters
+        .iter()
+        .filter(|one| (one.role.votes() || answering < voters) && !away.contains(&one.machine))
+    {
+        alarms.extend(one.behind.clone().map(|why| Problem::MasterBehind {
+            name: status.name(one),
+            why,
+            margin: status.margin(),
+        }));
+    }
     let hosts = of_voters
         .filter_map(|one| socket_of(&one.address))
         .map(|at| at.ip());

@@ -1,7 +1,7 @@
 //! Moves the lead to a master that the other machines reach (M17).
 
 use super::{review::is_healthy, state::Member};
-use crate::raft::{ANSWERS_FOR, Term};
+use crate::raft::{ANSWERS_FOR, Peers, Term};
 use dfs_proto::service::{MemberState, Membership, PeerReport};
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use tokio::time::sleep;
@@ -49,7 +49,7 @@ impl Links {
     /// The healthy voter with the most links to voters, if it has more than the leader. Links from mounts
     /// and minions break a tie while one of them `needs_relay`. The order is strict, so lasting faults
     /// move the lead only once.
-    fn better_than(&self, leader: u32, needs_relay: bool) -> Option<u32> {
+    fn better_than(&self, leader: u32, needs_relay: bool, peers: &Peers) -> Option<u32> {
         let rank = |id: &u32| {
             (
                 self.linked(*id),
@@ -62,7 +62,7 @@ impl Links {
         let is_sound = |id: &u32| {
             self.reports
                 .get(id)
-                .is_some_and(|(state, _)| is_healthy(state))
+                .is_some_and(|(state, _)| is_healthy(state) && peers.behind(state, 0).is_none())
         };
         let voters = self.membership.voters.iter().copied();
         let able = voters
@@ -124,7 +124,11 @@ pub async fn stay_useful(member: &Member, term: &Term) -> &'static str {
     let (id, mut best_at, mut linked_at) = (member.id(), member.now(), member.now());
     while member.host.group.may_lead() {
         let (now, links) = (member.now(), member.links());
-        let better = links.better_than(id, !member.relayed.lock().is_empty());
+        let better = links.better_than(
+            id,
+            !member.relayed.lock().is_empty(),
+            &member.host.group.peers,
+        );
         if better.is_none() {
             best_at = now;
         }

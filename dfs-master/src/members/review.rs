@@ -23,7 +23,10 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::{sync::MutexGuard, time::timeout};
+use tokio::{
+    sync::MutexGuard,
+    time::{Instant, sleep, timeout},
+};
 
 /// The interval between two reviews.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -206,7 +209,8 @@ fn standings(
             // A voter must be able to lead.
             let has_authority =
                 peer.state.authority.is_some() == member.secrets.authority().is_some();
-            let is_ready = has_log && has_authority && is_healthy(&peer.state);
+            let keeps_up = has_log && behind(&member.host, replication, &peer.state).is_none();
+            let is_ready = keeps_up && has_authority && is_healthy(&peer.state);
             return Standing::Answers { record, is_ready };
         }
         let answered = peer
@@ -257,18 +261,28 @@ fn own_record(member: &Member, recorded: Option<&MemberRecord>) -> MemberRecord 
     MemberRecord { address, ..own }
 }
 
-/// The healthy voter with the longest log, other than this one.
+/// Says why a member does not keep up (M19).
+fn behind(host: &Host, replication: &Replication, state: &MemberState) -> Option<String> {
+    let matched = replication.matched.get(&state.member).copied();
+    host.group.peers.behind(state, matched.unwrap_or(0))
+}
+
+/// The healthy voter with the longest log, among the others that keep up.
 pub fn successor(host: &Host, term: &Term) -> Option<u32> {
-    let Replication {
-        membership,
-        matched,
-        ..
-    } = term.replication();
-    let may_lead = |state: &MemberState| {
-        (membership.voters.contains(&state.member) && is_healthy(state)).then_some(state.member)
-    };
-    let candidates = host.group.peers.answering(may_lead).into_iter().flatten();
-    candidates.max_by_key(|id| matched.get(id))
+    let replication = term.replication();
+    let candidates = host
+        .group
+        .peers
+        .answering(Clone::clone)
+        .into_iter()
+        .filter(|state| {
+            replication.membership.voters.contains(&state.member)
+                && is_healthy(state)
+                && behind(host, &replication, state).is_none()
+        });
+    candidates
+        .map(|state| state.member)
+        .max_by_key(|id| replication.matched.get(id))
 }
 
 /// The successor of a leader whose disk hangs, if a majority has much faster disks (M15). Disks that
@@ -283,30 +297,43 @@ fn faster_successor(host: &Host, term: &Term) -> Option<u32> {
     });
     // An election needs a sync on a majority of the disks.
     let has_majority = faster.len() >= replication.membership.majority();
-    faster.retain(|_, peer| has_majority && !peer.state.is_full);
+    faster.retain(|_, peer| {
+        has_majority && !peer.state.is_full && behind(host, &replication, &peer.state).is_none()
+    });
     faster
         .into_keys()
         .max_by_key(|id| replication.matched.get(id))
 }
 
-/// Ends this leadership in favour of a voter that answers.
-pub fn hand_over(leadership: &Leadership, successor: u32) -> Result<(), FsError> {
-    let group = &leadership.host.group;
-    let why = if successor == group.peers.member {
+/// Ends this leadership in favour of a voter that keeps up.
+pub async fn hand_over(leadership: &Leadership, successor: u32) -> Result<(), FsError> {
+    let (host, term) = (&leadership.host, &leadership.term);
+    let refuse = |why: &str| Err(FsError::Invalid(why.to_owned()));
+    if successor == host.group.peers.member {
         return Ok(());
-    } else if !group.membership().voters.contains(&successor) {
-        "only a voter can lead; `dfs master list` shows the roles"
-    } else if !group
-        .peers
-        .answering(|state| state.member)
-        .contains(&successor)
-    {
-        "that master does not answer"
-    } else {
-        leadership.term.resign(successor);
-        return Ok(());
-    };
-    Err(FsError::Invalid(why.to_owned()))
+    }
+    if !host.group.membership().voters.contains(&successor) {
+        return refuse("only a voter can lead; `dfs master list` shows the roles");
+    }
+    // The last state of a master that has just caught up is outdated.
+    let until = Instant::now() + ANSWERS_FOR;
+    loop {
+        let states = host.group.peers.answering(Clone::clone);
+        let Some(state) = states.iter().find(|state| state.member == successor) else {
+            return refuse("that master does not answer");
+        };
+        match behind(host, &term.replication(), state) {
+            None => break,
+            Some(why) if Instant::now() > until => {
+                return refuse(&format!(
+                    "that master {why}; try again once it has caught up"
+                ));
+            }
+            Some(_) => sleep(INTERVAL).await,
+        }
+    }
+    term.resign(successor);
+    Ok(())
 }
 
 /// Removes a member other than the leader. Repeating the call completes an interrupted one.

@@ -43,7 +43,10 @@ impl Member {
                 .and_then(|peer| peer.answered_at)
                 .unwrap_or(self.host.started);
             let answers = states.iter().any(|state| state.member == id);
-            let synced = state.map_or(0, |state| state.synced);
+            let synced = state.map_or(0, |state| state.synced).max(self.matched(id));
+            let follows =
+                answers && recorded.is_some() && leader.is_some_and(|one| one.member != id);
+            let following = state.filter(|_| follows);
             MasterStatus {
                 member: id,
                 machine: record.machine,
@@ -62,7 +65,8 @@ impl Member {
                 pid: state.map(|state| state.pid),
                 build: state.map(|state| state.build.clone()).unwrap_or_default(),
                 // A spare receives no entries.
-                lag: recorded.map_or(0, |_| self.lag(id, synced, committed)),
+                lag: recorded.map_or(0, |_| committed.saturating_sub(synced)),
+                behind: following.and_then(|state| self.host.group.peers.behind(state, synced)),
                 sync_us: state.map_or(0, |state| state.sync_us),
                 page: state.and_then(|state| state.page.clone()),
             }
@@ -102,13 +106,13 @@ impl Member {
         }
     }
 
-    /// The committed entries that a member lacks. The leader knows that better than from its `synced`.
-    fn lag(&self, id: u32, synced: u64, committed: u64) -> u64 {
+    /// The last entry that a member has acknowledged, if this master leads. Its own report is older.
+    fn matched(&self, id: u32) -> u64 {
         let serving = self.trust.borrow();
         let matched = serving
             .as_ref()
             .and_then(|trust| trust.term.replication().matched.remove(&id));
-        committed.saturating_sub(synced.max(matched.unwrap_or(0)))
+        matched.unwrap_or(0)
     }
 
     /// The addresses of the group's masters, the leader's first, for a caller that needs the leader.

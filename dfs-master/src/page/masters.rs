@@ -26,6 +26,8 @@ pub(super) fn masters(status: &GroupStatus) -> Markup {
                             td.state {
                                 @if let Some(silence) = one.silent_ms {
                                     (badge(Health::Failing, one.role.word())) " " small { "silent for " (span(silence)) }
+                                } @else if let Some(why) = &one.behind {
+                                    (badge(Health::Weakened, one.role.word())) " " small { (why) }
                                 } @else { (badge(Health::Well, one.role.word())) }
                             }
                             td.wide { bdi { (one.address) } }

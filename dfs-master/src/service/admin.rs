@@ -51,8 +51,15 @@ impl Admin for AdminService {
         Ok(self.leader.member.status())
     }
 
+    async fn masters_behind(self, _: Context) -> Result<Vec<(u32, String)>, FsError> {
+        let all = self.leader.member.status().masters.into_iter();
+        Ok(all
+            .filter_map(|one| Some((one.member, one.behind?)))
+            .collect())
+    }
+
     async fn lead(self, _: Context, member: u32) -> Result<(), FsError> {
-        members::hand_over(&self.leader, member)
+        members::hand_over(&self.leader, member).await
     }
 
     async fn remove_master(self, _: Context, member: u32) -> Result<(), FsError> {

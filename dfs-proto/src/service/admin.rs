@@ -273,4 +273,7 @@ pub trait Admin {
 
     /// The entries to which this leader has passed on quotas and policies; `None` if no tree awaits that.
     async fn propagated() -> Result<Option<u64>, FsError>;
+
+    /// The members that do not keep up, each with its progress or error. Since revision 10.
+    async fn masters_behind() -> Result<Vec<(u32, String)>, FsError>;
 }

@@ -115,6 +115,17 @@ pub struct MasterStatus {
     pub sync_us: u64,
     /// The URL of its page.
     pub page: Option<String>,
+    /// Why it does not keep up although it answers, as the predicate of a sentence. The call
+    /// `masters_behind` carries this, because the released reply has no place for it.
+    #[serde(skip)]
+    pub behind: Option<String>,
+}
+
+impl MasterStatus {
+    /// Whether it answers, and has all but the latest entries (M19).
+    pub fn keeps_up(&self) -> bool {
+        self.silent_ms.is_none() && self.behind.is_none()
+    }
 }
 
 /// The masters of a file system.
@@ -153,10 +164,21 @@ impl GroupStatus {
         (answering.count(), voters().count())
     }
 
+    /// The number of voters that keep up.
+    pub fn keeping_up(&self) -> usize {
+        self.masters
+            .iter()
+            .filter(|one| one.role.votes() && one.keeps_up())
+            .count()
+    }
+
     /// Says what further losses would mean, as a clause.
     pub fn margin(&self) -> String {
         let (answering, all) = self.voters();
-        match answering.checked_sub(all / 2 + 1) {
+        match self.keeping_up().checked_sub(all / 2 + 1) {
+            None if answering > all / 2 => {
+                format!("changes are delayed until {} keep up", all / 2 + 1)
+            }
             None => format!("the file system stands still until {} answer", all / 2 + 1),
             Some(0) => "one more loss stops the file system".to_owned(),
             Some(1) => "the file system survives the loss of any one".to_owned(),

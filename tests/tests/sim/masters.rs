@@ -130,7 +130,7 @@ impl Masters {
             return Some("no leader".to_owned());
         };
         let (group, count) = (leader.member.status(), self.tables.len());
-        let is_whole = group.voters() == (count, count) && group.masters.len() == count;
+        let is_whole = group.keeping_up() == count && group.masters.len() == count;
         (!is_whole).then(|| format!("the masters are {group:?}"))
     }
 

@@ -99,6 +99,13 @@ impl Calls {
             {
                 To::Masters(relayed(client.masters(context).await))
             }
+            Call::MastersBehind {} => To::MastersBehind(match &self.master {
+                Ok(Revised {
+                    client,
+                    revision: SIZE_REVISION..,
+                }) => relayed(client.masters_behind(context).await),
+                _ => Ok(Vec::new()),
+            }),
             Call::Condition { .. } => To::Condition(self.condition(context).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),
             Call::Usage { asker, request } => To::Usage(self.usage(context, asker, request).await),

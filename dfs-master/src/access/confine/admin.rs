@@ -33,6 +33,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         Call::Status {}
         | Call::Snapshots {}
         | Call::Masters {}
+        | Call::MastersBehind {}
         | Call::Fleet {}
         | Call::Condition { .. } => Ok(()),
         // The service still checks that the path is absolute.

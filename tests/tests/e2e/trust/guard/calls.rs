@@ -148,6 +148,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] SetExclusion { directory: subject().directory, is_excluded: false }
         [Client, Admin] Exclusions {}
         [Client, Admin] Masters {}
+        [Client, Admin] MastersBehind {}
         [Admin] Lead { member: 99 }
         [Admin] RemoveMaster { member: 99 }
         [Client, Minion, Admin] Fleet {}
