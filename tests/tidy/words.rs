@@ -47,7 +47,7 @@ const OTHERS: &[(&str, &str)] = &[
 const EXEMPT_PATHS: &[(&str, &str)] = &[
     ("dfs-trust/src/tls/", "server"),
     ("dfs-kubernetes/", "node"),
-    ("dfs-master/src/daemon/group_tests.rs", "node"),
+    ("dfs-master/src/daemon/group_tests", "node"),
     ("dfs-master/src/raft/", "node"),
     ("dfs-proto/src/log/record.rs", "node"),
 ];

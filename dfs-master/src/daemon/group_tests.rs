@@ -1,5 +1,7 @@
 //! The guards around openraft, each with three masters on simulated disks.
 
+mod catch_up;
+
 use super::{Services, Stores, start_on};
 use crate::{config::Settings, leader::Leader, raft::Replication, space::is_full_alone};
 use dfs_host::{

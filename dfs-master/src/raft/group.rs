@@ -105,6 +105,7 @@ pub struct Group {
     pub followed_at: Mutex<Option<Duration>>,
     pub(super) shared: Arc<Shared>,
     pub(super) disk: Arc<dyn Disk>,
+    /// Four times the free space at which the master turns read-only.
     pub(super) reserve: u64,
     pub(super) rewriter: Rewriter,
     /// The time of the start.
@@ -195,7 +196,7 @@ impl Group {
             followed_at: Mutex::default(),
             set_back: CancellationToken::new(),
             lacks_room: CancellationToken::new(),
-            reserve: opening.reserve,
+            reserve: opening.reserve.clamp(1 << 20, 256 << 20),
             rewriter,
             opened: shared.peers.now(),
             log_bytes: u64::MAX.into(),

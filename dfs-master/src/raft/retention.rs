@@ -108,6 +108,12 @@ impl Group {
         Ok(())
     }
 
+    /// The last index that this instance has given up.
+    #[cfg(test)]
+    pub(crate) fn purged(&self) -> u64 {
+        self.peers.arrears.lock().abandoned
+    }
+
     /// Lowers `upto` to spare the entries that other members need, as far as there is room.
     fn unneeded(&self, purged: u64, upto: u64, room: Room) -> u64 {
         let growth = room

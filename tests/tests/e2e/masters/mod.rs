@@ -8,6 +8,7 @@ mod machines;
 mod members;
 mod past;
 mod private;
+mod room;
 mod snapshots;
 mod upgrade;
 mod upkeep;
