@@ -18,7 +18,7 @@ const SYNONYMS: &[(&str, &str, &str)] = &[
     ("", "upgrade update", "`dfs machine run` runs an upgrade once the cluster can spare this machine"),
     ("", "fsck scrub verify repair heal", "`dfs check` verifies all data, and `dfs check --repair` repairs it"),
     ("", "health info state df", "`dfs status` shows the health and the free space"),
-    ("", "du usage dirinfo", "`dfs quota show` shows the usage below a quota, and `dfs snapshot space` that of old contents"),
+    ("", "usage dirinfo", "`dfs du` shows the usage of a tree, and `dfs snapshot space` that of old contents"),
     ("", "log logs journal", "`dfs events` lists the cluster's events, and `dfs history` the versions of a file"),
     ("", "stats iostat perf monitor watch", "`dfs top` shows the activity"),
     ("", "ps clients sessions", "`dfs mounts --all` lists the mounts of all machines"),
