@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import os
+import random
 import re
 import threading
 import time
@@ -36,7 +37,7 @@ class Writer(threading.Thread):
         self.start()
 
     def run(self) -> None:
-        while not self.over.wait(self.interval):
+        while not self.over.wait(self.interval * random.uniform(0.5, 1.5)):
             # Every other file is too large to be inline.
             began, data = time.monotonic(), os.urandom(1000 if self.rounds % 2 else 6000)
             try:
@@ -65,7 +66,7 @@ def writing(mounts: list[Path], interval: float) -> Iterator[list[Writer]]:
         for writer in writers:
             writer.pause = 0
         yield writers
-        advance(writers, 2)
+        advance(writers, 1)
     finally:
         for writer in writers:
             writer.over.set()
@@ -120,15 +121,15 @@ class Meter(threading.Thread):
 def measured(
     name: str, cluster: Cluster, mounts: list[Path], pause_max: float = 1, kills_leader: bool = False
 ) -> Iterator[Meter]:
-    """Reports on the enclosed work, even if it fails. Meanwhile each of `mounts` has a light writer."""
-    with writing(mounts, min(1, 0.1 * len(mounts))) as writers:
+    """Reports on the enclosed work, even if it fails. Meanwhile `mounts` together write ten files a second."""
+    with writing(mounts, 0.1 * len(mounts)) as writers:
         before, meter, began = leaderships(cluster), Meter(cluster), time.monotonic()
         try:
             yield meter
         finally:
             meter.seconds = time.monotonic() - began
             try:
-                advance(writers, 10)
+                advance(writers, max(2, 10 // len(writers)))
             finally:
                 meter.over.set()
             elections = sum(count - before.get(pid, 0) for pid, count in leaderships(cluster).items())
