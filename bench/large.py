@@ -16,7 +16,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from suite.harness import require
@@ -34,18 +33,14 @@ def generate(options: argparse.Namespace, live: Path) -> None:
     """Leaves a stopped cluster with large tables in `live`."""
     began, cluster = time.monotonic(), Cluster(live)
     run("mkdir", cluster.a / "tree", cluster.a / "blocks")
-
-    def write_block(number: int) -> None:
+    cluster.dfs("snapshot", "create", "older")
+    for number in range(max(4, options.files // FILES_PER_BLOCK)):
         # Each session writes a block of its own.
         mount = cluster.mount(f"seed-{number}")
         run("dd", "if=/dev/urandom", f"of={mount}/blocks/{number}", "bs=6000", "count=1", "conv=fsync")
         cluster.unmount(mount)
-
-    cluster.dfs("snapshot", "create", "older")
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(write_block, range(max(4, options.files // FILES_PER_BLOCK))))
     cluster.dfs("snapshot", "create", "newer")
-    cluster.dfs("umount", cluster.a)
+    cluster.dfs("umount", "--lazy", cluster.a)
     cluster.complete()
     source = cluster.tables(cluster.stop_masters()).parent
     cluster.down()

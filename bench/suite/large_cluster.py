@@ -7,7 +7,6 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -88,11 +87,11 @@ class Cluster:
 
     def unmount(self, point: Path) -> None:
         self.mounts.remove(point)
-        self.dfs("umount", point)
+        self.dfs("umount", "--lazy", point)
 
     def down(self) -> None:
-        with ThreadPoolExecutor(8) as pool:
-            list(pool.map(self.unmount, list(self.mounts)))
+        for point in list(self.mounts):
+            self.unmount(point)
         run("dfs", "down", self.a, "--data", self.data)
 
     def tables(self, master: str) -> Path:
