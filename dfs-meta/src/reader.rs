@@ -138,11 +138,6 @@ impl Reader {
         self.tables.stored()
     }
 
-    /// The bytes of the tables' file that new rows can use.
-    pub fn reusable_bytes(&self) -> Result<u64, Damage> {
-        Ok(self.file_bytes()?.1)
-    }
-
     /// The bytes of the tables' file that rows use, and those that new rows can use.
     pub fn file_bytes(&self) -> Result<(u64, u64), Damage> {
         self.tables.file_bytes()

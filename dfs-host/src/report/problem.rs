@@ -213,13 +213,17 @@ problems! {
     ReadOnly READ_ONLY "read_only" { is_group: bool } => match is_group {
         true => say(
             "Too few masters have disk space: the file system is read-only.",
-            "Make space on the full masters, or delete files; `df -h` there shows their disks.",
+            "Make space on the full masters; `df -h` there shows their disks. Or remove files, and pass their paths to `sudo dfs forget`.",
         ),
         false => say(
             "The disk of the master is full: the file system is read-only.",
-            "Delete files, or make space on the disk with the master's data; `df -h` there shows it.",
+            "Delete files and pass their paths to `sudo dfs forget`, or make space on the disk with the master's data; `df -h` there shows it.",
         ),
     }.failure();
+    MasterFilling MASTER_FILLING "master_filling" { name: String, bytes: u64 } => say(
+        format!("The disk of the master {name} is over 80 % full: its metadata can grow by {}.", show_bytes(bytes)),
+        "Enlarge that disk or make space on it. Or remove files, and pass their paths to `sudo dfs forget`.",
+    );
     ReserveUsed RESERVE_USED "reserve_used" {} => say(
         "The reserve on the master's disk has been used.",
         "Make space on the disk with the master's data; `df -h` there shows it.",

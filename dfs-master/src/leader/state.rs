@@ -12,7 +12,7 @@ use crate::{
     repair::Repair,
     sessions::Sessions,
     snapshots::SnapshotState,
-    space::{INODE_BYTES, SpaceState, shown_space},
+    space::{SpaceState, shown_space},
     standby::StandbyState,
     trust::TrustState,
 };
@@ -108,7 +108,7 @@ impl Leader {
         let (bytes_total, free) = shown_space(&self.minions.roster.lock(), copies);
         let read_only = self.space.reserve.lock().read_only();
         let totals = self.reader.totals()?;
-        let master_free = self.host.disk.space().map_or(0, |space| space.free);
+        let room = self.space.room().unwrap_or_default();
         let bytes_free = if read_only {
             0
         } else {
@@ -125,7 +125,11 @@ impl Leader {
             bytes_free,
             bytes_spare: bytes_free,
             inodes_used: totals.inodes,
-            inodes_free: master_free / INODE_BYTES,
+            inodes_free: if read_only {
+                0
+            } else {
+                room.inodes(totals.inodes)
+            },
             quota: None,
         })
     }

@@ -4,7 +4,10 @@ use super::{
     fate::{self, Fate},
     state::Member,
 };
-use crate::{raft::ELECTION_TIMEOUT_MIN, space::Reserve};
+use crate::{
+    raft::ELECTION_TIMEOUT_MIN,
+    space::{Reserve, Room},
+};
 use dfs_host::task;
 use dfs_meta::identity;
 use dfs_proto::{
@@ -166,7 +169,7 @@ impl Upkeep {
                 none.insert(Reserve::open(&*host.disk, host.settings.reserve).map_err(unavailable)?)
             }
         };
-        let measured = reserve.measure(&*host.disk);
+        let measured = Room::of(host).map(|room| reserve.measure(room));
         member.is_full.store(reserve.is_full(), Ordering::Relaxed);
         let resized = reserve.resized(&host.disk).await;
         let watched = measured.and(resized.map(|held| reserve.set_held(held)));

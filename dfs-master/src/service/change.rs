@@ -149,6 +149,12 @@ impl Leader {
     ) -> Result<(), FsError> {
         self.standby.check_confirmed(change)?;
         self.check_space(ticket, footprint.on_full_disk)?;
+        if footprint.removes
+            && let Err(full) = self.space.check_removal()
+            && !self.reader.has_answered(ticket)?
+        {
+            return Err(full);
+        }
         self.space.check_border(ticket, change)?;
         self.space.account_before(footprint)?;
         match change {

@@ -183,6 +183,7 @@ impl AdminService {
         let mut all = leader.trust.alarms();
         all.extend(leader.member.alarms(&leader.trust));
         all.extend(alarms(health));
+        all.extend(leader.space.alarm());
         let reach = leader.reach.lock().clone();
         let present = health
             .minions

@@ -1,6 +1,7 @@
 //! Reads and changes the snapshot rows, and checks the space on the master's disk.
 
 use super::state::SnapshotState;
+use crate::space::Room;
 use dfs_meta::{
     command::{Act, HistoryChange},
     history::{
@@ -72,22 +73,15 @@ impl SnapshotState {
 
     /// Whether the master's disk is so full that snapshots expire early.
     pub fn is_master_low(&self) -> Result<bool, FsError> {
-        self.has_less_room(LOW_PERCENT)
+        Ok(self.has_less_room(LOW_PERCENT))
     }
 
     /// Whether a lack of space on the master's disk stops automatic snapshots.
     pub fn are_snapshots_paused(&self) -> Result<bool, FsError> {
-        Ok(self.has_less_room(PAUSE_PERCENT)? || self.space.reserve.lock().read_only())
+        Ok(self.has_less_room(PAUSE_PERCENT) || self.space.reserve.lock().read_only())
     }
 
-    /// Whether the room for new rows is below this share of the disk, and of ten times the tables.
-    /// Small tables thus have room on a large disk that other files have nearly filled.
-    fn has_less_room(&self, percent: u64) -> Result<bool, FsError> {
-        let Ok(disk) = self.host.disk.space() else {
-            return Ok(false);
-        };
-        let (used, reusable) = self.reader.file_bytes()?;
-        let whole = disk.total.min(used.saturating_mul(10));
-        Ok(disk.free.saturating_add(reusable) < whole / 100 * percent)
+    fn has_less_room(&self, percent: u64) -> bool {
+        Room::of(&self.host).is_ok_and(|room| room.is_below(percent))
     }
 }

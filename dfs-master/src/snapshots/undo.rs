@@ -3,7 +3,7 @@
 //! The tables record the aim, so a new leader continues a running undo.
 
 use super::{clone, requests::unavailable, state::SnapshotState};
-use crate::space::INODE_BYTES;
+use crate::space::INODE_BYTES_MIN;
 use dfs_host::{task, threads};
 use dfs_meta::{
     command::{Act, HistoryChange},
@@ -216,9 +216,8 @@ async fn begin(
     if let Mode::Clone(to) = mode {
         clone::check_quotas(snapshots, to, &report)?;
     }
-    let free = snapshots.host.disk.space().map_err(unavailable)?.free
-        + snapshots.reader.reusable_bytes()?;
-    if report.names > free / (2 * INODE_BYTES) || snapshots.space.reserve.lock().read_only() {
+    let free = snapshots.space.room().map_err(unavailable)?.bytes();
+    if report.names > free / (2 * INODE_BYTES_MIN) || snapshots.space.reserve.lock().read_only() {
         return refused(UndoRefusal::NoRoom(report.names));
     }
     if let Some(last) = snapshots.undo_row()? {

@@ -3,7 +3,7 @@
 use super::{
     capacity::{Tier, writable},
     grants::{Claim, Demand, QuotaLeft},
-    reserve::low_water,
+    room::low_water,
     state::SpaceState,
 };
 use crate::sessions::{Footprint, Target};

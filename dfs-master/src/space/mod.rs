@@ -11,6 +11,7 @@ pub(crate) mod quotas;
 mod recount;
 mod reserve;
 mod review;
+mod room;
 mod shortage;
 mod state;
 mod subtrees;
@@ -20,6 +21,7 @@ pub use capacity::{LAST_BLOCK_BYTES, Tier, shown_space, total_and_free, writable
 pub use recount::count_at_once;
 pub(crate) use recount::{count, propagated};
 pub(crate) use review::{is_full_alone, needs_seal, review_grants, watch_disk};
-pub use state::{INODE_BYTES, SpaceState};
+pub use room::{INODE_BYTES_MIN, Room};
+pub use state::SpaceState;
 
 pub use reserve::Reserve;

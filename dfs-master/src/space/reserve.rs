@@ -1,61 +1,23 @@
 //! Handles a full master disk: switches to read-only mode and releases a reserve file in steps.
 //!
 //! ```text
-//!           free < low                     free < low again
+//!           room < low                     free < low again
 //! Plenty ----------------> read-only ------------------------> read-only, a quarter of the
 //!    ^                        |                                reserve released, and so on
-//!    '--- free space covers the released part of the reserve plus twice low
+//!    '--- the room covers the released part of the reserve plus twice low
 //! ```
 //!
 //! `low` is the space that a log segment and a checkpoint may need together. Changes that free
 //! space still run in read-only mode, and may use the released reserve.
+//!
+//! The tables' file does not shrink when rows go. Its reusable pages then stand in for the released
+//! part of the reserve, which the log uses meanwhile.
 
+use super::room::{Room, low_water};
 use dfs_host::{disk::Disk, threads};
 use std::{io, sync::Arc};
 
 const RESERVE: &str = "reserve";
-const MIB: u64 = 1 << 20;
-
-/// The target mode and reserve size.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Verdict {
-    /// Whether only changes that free space are accepted.
-    pub read_only: bool,
-    /// The reserve's target size in bytes.
-    pub reserve: u64,
-}
-
-/// Bytes of free space below which nothing but deletes is accepted, for a reserve of this size.
-pub(super) fn low_water(reserve: u64) -> u64 {
-    (reserve / 4).clamp(MIB / 4, 64 * MIB)
-}
-
-/// Decides the mode and reserve size from the free space and the reserve's current and full sizes.
-pub(super) fn judge(free: u64, held: u64, full: u64, read_only: bool) -> Verdict {
-    let low = low_water(full);
-    if free < low {
-        let reserve = if read_only {
-            held.saturating_sub(full.div_ceil(4))
-        } else {
-            held
-        };
-        return Verdict {
-            read_only: true,
-            reserve,
-        };
-    }
-    let missing = full.saturating_sub(held);
-    if free.saturating_sub(missing) >= low.saturating_mul(2) {
-        return Verdict {
-            read_only: false,
-            reserve: full,
-        };
-    }
-    Verdict {
-        read_only,
-        reserve: held,
-    }
-}
 
 /// The reserve file.
 #[derive(Clone, Copy, Debug)]
@@ -64,13 +26,17 @@ pub struct Reserve {
     /// The size that the last measurement asks for.
     wanted: u64,
     full: u64,
+    /// The largest size since the file was opened.
+    peak: u64,
+    /// The last measurement.
+    room: Room,
     read_only: bool,
     /// In a group, whether too few voters have space. That replaces `read_only`.
     of_group: Option<bool>,
 }
 
 impl Reserve {
-    /// The reserve as the last start left it; it is filled by the first [`Reserve::watch`].
+    /// The reserve as the last start left it; it is filled after the first measurement.
     pub fn open(disk: &dyn Disk, full: u64) -> io::Result<Reserve> {
         let held = match disk.open(RESERVE) {
             Ok(file) => file.len()?,
@@ -80,6 +46,8 @@ impl Reserve {
         Ok(Reserve {
             held: held.min(full),
             wanted: held.min(full),
+            peak: held.min(full),
+            room: Room::default(),
             full,
             read_only: false,
             of_group: None,
@@ -101,22 +69,51 @@ impl Reserve {
         self.of_group = read_only;
     }
 
-    /// The reserve's current and full sizes.
+    /// The reserve's current size with the pages that stand in for it, and its full size.
     pub fn held(&self) -> (u64, u64) {
-        (self.held, self.full)
+        ((self.held + self.room.reusable).min(self.full), self.full)
     }
 
-    /// Measures the free space, then updates the mode and resizes the reserve. Blocks.
-    pub fn watch(&mut self, disk: &dyn Disk) -> io::Result<()> {
-        self.measure(disk)?;
+    /// Whether further old versions would take the log's part of the disk.
+    pub fn is_exhausted(&self) -> bool {
+        self.read_only && self.held == 0 && self.room.bytes() < low_water(self.full) / 2
+    }
+
+    /// The part of the room that belongs to the reserve. A disk that is too small for all of it owes
+    /// only the released bytes.
+    fn owed(&self, room: Room) -> u64 {
+        let fits = room.bytes().saturating_add(room.used + self.held)
+            >= self.full.saturating_add(3 * low_water(self.full));
+        (if fits { self.full } else { self.peak }).saturating_sub(self.held)
+    }
+
+    /// The part of the room that new rows may take.
+    pub fn usable(&self, room: Room) -> Room {
+        room.without(self.owed(room) + low_water(self.full))
+    }
+
+    /// Decides the mode and the size of the file. Writes nothing.
+    pub fn measure(&mut self, room: Room) {
+        self.peak = self.peak.max(self.held);
+        let (low, owed, was_read_only) = (low_water(self.full), self.owed(room), self.read_only);
+        let needed = owed + if was_read_only { 2 * low } else { low };
+        // A quarter of `low` is one segment of the log.
+        (self.room, self.read_only) = (room, room.bytes() < needed || room.free < low / 4);
+        let affordable = self.held.saturating_add(room.free.saturating_sub(2 * low));
+        self.wanted = if room.free < low && (was_read_only || !self.read_only) {
+            self.held.saturating_sub(self.full.div_ceil(4))
+        } else if self.read_only {
+            self.held
+        } else if affordable >= self.full {
+            self.full
+        } else {
+            affordable.min(self.held + owed)
+        };
+    }
+
+    /// Resizes the file. Blocks.
+    pub fn resize_now(&mut self, disk: &dyn Disk) -> io::Result<()> {
         self.held = self.try_resize(disk)?;
-        Ok(())
-    }
-
-    /// Measures the free space, and updates the mode. Writes nothing.
-    pub fn measure(&mut self, disk: &dyn Disk) -> io::Result<()> {
-        let verdict = judge(disk.space()?.free, self.held, self.full, self.read_only);
-        (self.read_only, self.wanted) = (verdict.read_only, verdict.reserve);
         Ok(())
     }
 
@@ -165,13 +162,53 @@ mod tests {
     use super::*;
     use dfs_host::disk::{DiskFile, SimulatedDisk};
 
+    const MIB: u64 = 1 << 20;
+
+    /// The mode and the wanted size of a default reserve that has been full. Sizes are in MiB.
+    fn judged([free, used, reusable]: [u64; 3], held: u64, read_only: bool) -> (bool, u64) {
+        let [free, used, reusable, held, full] =
+            [free, used, reusable, held, 256].map(|mib| mib * MIB);
+        let room = Room {
+            total: 0,
+            free,
+            used,
+            reusable,
+        };
+        let mut reserve = Reserve {
+            held,
+            wanted: held,
+            full,
+            peak: full,
+            room,
+            read_only,
+            of_group: None,
+        };
+        reserve.measure(room);
+        (reserve.read_only(), reserve.wanted / MIB)
+    }
+
+    fn watch(reserve: &mut Reserve, disk: &dyn Disk) {
+        let free = disk.space().expect("measured").free;
+        reserve.measure(Room {
+            free,
+            ..Room::default()
+        });
+        reserve.resize_now(disk).expect("resized");
+    }
+
+    #[test]
+    fn reusable_pages_are_room_for_rows_but_not_for_the_log() {
+        assert_eq!(judged([100, 1000, 0], 128, true), (true, 128));
+        assert_eq!(judged([100, 0, 1000], 128, true), (false, 128));
+        assert_eq!(judged([50, 0, 1000], 128, false), (false, 64));
+        assert_eq!(judged([10, 0, 1000], 0, false), (true, 0));
+        // New rows leave the pages that stand in for the reserve to the next deletes.
+        assert_eq!(judged([100, 920, 80], 128, false), (true, 128));
+    }
+
     #[test]
     fn a_full_disk_turns_read_only_and_comes_back() {
-        let full = 256 * MIB;
-        let verdict = |free, held, read_only| {
-            let v = judge(free * MIB, held * MIB, full, read_only);
-            (v.read_only, v.reserve / MIB)
-        };
+        let verdict = |free, held, read_only| judged([free, 0, 0], held, read_only);
         assert_eq!(
             verdict(1000, 0, false),
             (false, 256),
@@ -190,16 +227,16 @@ mod tests {
     fn the_reserve_follows_the_disk() {
         let disk = SimulatedDisk::new(1, 16 * MIB);
         let mut reserve = Reserve::open(&*disk, 4 * MIB).expect("opened");
-        reserve.watch(&*disk).expect("watched");
+        watch(&mut reserve, &*disk);
         assert_eq!((reserve.held().0, reserve.read_only()), (4 * MIB, false));
         let hog = disk.create("hog").expect("created");
         fill(&*hog, 11 * MIB + MIB / 2);
-        reserve.watch(&*disk).expect("watched");
+        watch(&mut reserve, &*disk);
         assert!(reserve.read_only());
-        reserve.watch(&*disk).expect("watched");
+        watch(&mut reserve, &*disk);
         assert_eq!(reserve.held().0, 3 * MIB);
         hog.set_len(0).expect("cut");
-        reserve.watch(&*disk).expect("watched");
+        watch(&mut reserve, &*disk);
         assert_eq!((reserve.held().0, reserve.read_only()), (4 * MIB, false));
         assert_eq!(
             Reserve::open(&*disk, 4 * MIB).expect("opened").held().0,

@@ -2,6 +2,7 @@
 
 use super::{
     capacity::{LAST_BLOCK_BYTES, Tier, writable},
+    room::Room,
     state::SpaceState,
 };
 use dfs_meta::reader::BlockRow;
@@ -22,9 +23,10 @@ fn of_disk(error: impl std::fmt::Display) -> FsError {
 }
 
 fn measure_disk(space: &SpaceState) -> Result<(), FsError> {
+    let room = Room::of(&space.host);
     let mut reserve = space.reserve.lock();
     let before = reserve.read_only();
-    let watched = reserve.measure(&*space.host.disk);
+    let watched = room.map(|room| reserve.measure(room));
     let of_group = is_majority_full(space, reserve.is_full());
     reserve.set_of_group(of_group);
     let after = reserve.read_only();

@@ -1,18 +1,17 @@
 //! The leader's state about disk space: grants to sessions, and the reserve of the master's disk.
 
-use super::{grants::Grants, reserve::Reserve, walks::Walks};
+use super::{grants::Grants, reserve::Reserve, room::Room, walks::Walks};
 use crate::{
     leadership::{Leadership, derefs_to_leadership},
     minions::Minions,
     sessions::Sessions,
     trust::TrustState,
 };
-use dfs_proto::{id::InodeId, session::Event};
+use dfs_host::report::Problem;
+use dfs_meta::tables::{key::all, txn::Rows};
+use dfs_proto::{error::FsError, id::InodeId, service::Alarm, session::Event};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, io, sync::Arc};
-
-/// Bytes of the master's disk per inode and its name, for statfs.
-pub const INODE_BYTES: u64 = 300;
 
 /// The space that is promised or held back.
 pub struct SpaceState {
@@ -40,10 +39,13 @@ impl SpaceState {
         let host = &minions.host;
         let mut reserve = Reserve::open(&*host.disk, host.settings.reserve)?;
         // Each tick retries this. A member leaves the writing to its first tick (M11).
-        let watched = match host.group.is_shared() {
-            true => reserve.measure(&*host.disk),
-            false => reserve.watch(&*host.disk),
-        };
+        let watched = Room::of(host).and_then(|room| {
+            reserve.measure(room);
+            match host.group.is_shared() {
+                true => Ok(()),
+                false => reserve.resize_now(&*host.disk),
+            }
+        });
         if let Err(error) = watched {
             tracing::error!("cannot reserve space for deletes on a full disk: {error}");
         }
@@ -58,6 +60,28 @@ impl SpaceState {
             deferring: Mutex::default(),
             reserve: Mutex::new(reserve),
         })
+    }
+
+    /// The room that new rows may take.
+    pub fn room(&self) -> io::Result<Room> {
+        let room = Room::of(&self.host)?;
+        Ok(self.reserve.lock().usable(room))
+    }
+
+    /// The alarm that precedes a full disk.
+    pub(crate) fn alarm(&self) -> Option<Alarm> {
+        let (name, bytes) = (self.host.name.clone(), self.room().ok()?.shortage()?);
+        (!self.reserve.lock().read_only()).then(|| Problem::MasterFilling { name, bytes }.alarm())
+    }
+
+    /// Refuses a removal whose old versions would take the log's part of the disk, while a forget can make room.
+    pub(crate) fn check_removal(&self) -> Result<(), FsError> {
+        let is_exhausted = self.reserve.lock().is_exhausted();
+        match is_exhausted && self.reader.view_tables().any(all::versions().prefix())? {
+false => Ok(()),
+true => Err(FsError::ReadOnly(
+"snapshots have filled the master's reserve; pass the removed paths to `dfs forget`".to_owned())),
+}
     }
 
     /// Runs `work` on the grant ledger, then sends the recalls that it has queued.
