@@ -4,27 +4,28 @@
 //! machine and in every run (N1). A refused command leaves only its reply. Checkpoints start only
 //! between entries, where the tables are consistent.
 
+mod minions;
+
 pub use crate::tables::{
     damage::Damage,
     txn::{Incoming, MemoryTables, Rewriter, Settings, Storage},
 };
 use crate::{
     blocks::{collect_garbage, fragmentation, replicas, seal, space},
-    command::{Act, Command, CompactionStep, Outcome, Position},
+    command::{Act, Command, CompactionStep, Measured, Outcome, Position, UseId},
     fsck::fix,
     history, identity,
     namespace::{open, session},
-    operate::{batch, operate},
+    operate::{batch, operate, operate_in_part},
     policy, quota,
     reader::Reader,
     replies::{self, Admission},
     tables::{
-        key::{Key, all},
         rows::{
-            ChaptersRow, EpochsRow, FilesystemRow, InodeRow, KeyNumberRow, MinionRow, NumbersRow,
+            BoundedRow, ChaptersRow, EpochsRow, FilesystemRow, InodeRow, KeyNumberRow, NumbersRow,
             RecoveredRow, ReservedInodesRow,
         },
-        txn::{Direction, Draft, Drafted, Rows, Tables, Txn},
+        txn::{Draft, Drafted, Rows, Tables, Txn},
     },
 };
 use crate::{cold, machines};
@@ -34,11 +35,10 @@ use dfs_proto::{
     attr::FileKind,
     change::{Change, Changed},
     error::FsError,
-    id::{BlockId, InodeId, MinionId, SessionId},
-    minion::Registration,
+    id::{BlockId, InodeId, SessionId},
     time::Timestamp,
 };
-use dfs_trust::IdentityId;
+use minions::{drain, own_minion, register};
 use std::ops::ControlFlow;
 
 /// The state machine.
@@ -207,22 +207,25 @@ fn apply_one(draft: &mut Draft, index: u64, command: &Command) -> Result<Outcome
                 change,
                 grant,
             } => {
-                let ends = *change == Change::EndSession;
-                return once(txn, *ticket, index, ends, |txn| {
+                return once(txn, *ticket, index, &command.act, |txn| {
                     lapse::admit(txn, *ticket, change)?;
-                    operate(txn, now, ticket.session, change, grant)
+                    if operate_in_part(txn, now, ticket.session, change, grant)? {
+                        return Ok(None);
+                    }
+                    operate(txn, now, ticket.session, change, grant).map(Some)
                 });
             }
             Act::Batch(ticket, changes) => {
-                return once(txn, *ticket, index, false, |txn| {
+                return once(txn, *ticket, index, &command.act, |txn| {
                     lapse::check(txn, *ticket)?;
-                    batch::apply(txn, now, ticket.session, changes)
+                    batch::apply(txn, now, ticket.session, changes).map(Some)
                 });
             }
             Act::Hold(ticket, intent, inodes) => {
-                return once(txn, *ticket, index, false, |txn| {
+                return once(txn, *ticket, index, &command.act, |txn| {
                     lapse::check(txn, *ticket)?;
-                    open::hold_all(txn, ticket.session, *intent, inodes).map(Changed::Held)
+                    let held = open::hold_all(txn, ticket.session, *intent, inodes)?;
+                    Ok(Some(Changed::Held(held)))
                 });
             }
             &Act::BeginChapter { after, process } => chapter(
@@ -247,14 +250,16 @@ fn apply_one(draft: &mut Draft, index: u64, command: &Command) -> Result<Outcome
     })
 }
 
-/// Applies a session's change at most once, and stores the result in the reply cache.
+/// Applies a session's change at most once, and stores the result in the reply cache. A step
+/// without a result leaves the ticket unused, so a retry continues the work.
 fn once(
     txn: &mut Txn<'_>,
     ticket: dfs_proto::change::Ticket,
     index: u64,
-    ends_session: bool,
-    carry_out: impl FnOnce(&mut Txn<'_>) -> Result<Changed, FsError>,
+    act: &Act,
+    carry_out: impl FnOnce(&mut Txn<'_>) -> Result<Option<Changed>, FsError>,
 ) -> Result<Outcome, FsError> {
+    let ends_session = matches!(act, Act::Change { change, .. } if *change == Change::EndSession);
     let progress = match replies::admit(txn, ticket)? {
         Admission::New(progress) => progress,
         Admission::Again((index, answer)) => return Ok(Outcome::Changed { index, answer }),
@@ -268,7 +273,9 @@ fn once(
             return Ok(Outcome::Changed { index, answer });
         }
     };
-    let answer = carry_out(txn);
+    let Some(answer) = carry_out(txn).transpose() else {
+        return Ok(Outcome::Unfinished(Box::new(act.clone())));
+    };
     match &answer {
         Err(FsError::Damaged(_)) => return answer.map(|_| Outcome::Done),
         Err(_) => txn.forget(),
@@ -303,9 +310,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             purpose,
         } => session::begin(txn, now, *session, host, purpose).map(|()| Outcome::Done),
         Act::EndSession { session } => lapse::fence(txn, now, *session).map(|()| Outcome::Done),
-        Act::Late(session, change) => {
-            late::apply(txn, now, *session, change).map(|()| Outcome::Done)
-        }
+        Act::Late(session, change) => late::apply(txn, now, *session, change),
         Act::Dormant(id, is) => session::set_dormant(txn, *id, *is).map(|()| Outcome::Done),
         Act::ShortenLeases(id) => session::shorten_leases(txn, *id).map(|()| Outcome::Done),
         Act::RegisterMinion(registration) => register(txn, registration),
@@ -317,7 +322,9 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             block,
             measured,
             waited,
-        } => seal::by_measure(txn, now, *block, measured, *waited).map(Outcome::Sealed),
+        } => seal_measured(txn, now, (*block, None), measured, *waited),
+        Act::SealFrom(from, all) => seal_measured(txn, now, (from.block, Some(*from)), all, true),
+        Act::Bound => bound(txn),
         Act::Replicas(news) => each(news, |(block, minion, news)| {
             replicas::note(txn, *block, *minion, *news)
         }),
@@ -348,6 +355,26 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
 
 fn done(result: Result<(), Damage>) -> Result<Outcome, FsError> {
     Ok(result.map(|()| Outcome::Done)?)
+}
+
+fn bound(txn: &mut Txn<'_>) -> Result<Outcome, FsError> {
+    txn.put((), &BoundedRow);
+    Ok(Outcome::Done)
+}
+
+fn seal_measured(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    at: (BlockId, Option<UseId>),
+    measured: &[Measured],
+    waited: bool,
+) -> Result<Outcome, FsError> {
+    Ok(match seal::by_measure(txn, now, at, measured, waited)? {
+        ControlFlow::Break(length) => Outcome::Sealed(length),
+        ControlFlow::Continue(from) => {
+            Outcome::Unfinished(Box::new(Act::SealFrom(from, measured.to_vec())))
+        }
+    })
 }
 
 fn count(txn: &mut Txn<'_>, entries_max: u32) -> Result<Outcome, FsError> {
@@ -454,7 +481,13 @@ fn compaction(
             fragmentation::end(txn, now, session, block, *length)?;
             Vec::new()
         }
-        CompactionStep::Swap(moves) => fragmentation::swap(txn, now, block, moves)?,
+        CompactionStep::Swap(moves) => fragmentation::swap(txn, now, block, moves, None)?.0,
+        CompactionStep::SwapFrom(moves, from) => {
+            match fragmentation::swap(txn, now, block, moves, Some(*from))? {
+                (files, Some(next)) => return Ok(Outcome::SwappedUntil(files, next)),
+                (files, None) => files,
+            }
+        }
     };
     Ok(Outcome::Swapped(files))
 }
@@ -490,92 +523,4 @@ fn format(
     txn.insert(InodeId::ROOT, &root);
     space::count(txn, |totals| totals.inodes += 1)?;
     Ok(Outcome::Done)
-}
-
-/// Returns the first unused minion id after `last`, even if that counter is too low.
-fn free_number(txn: &Txn<'_>, last: u32) -> Result<MinionId, Damage> {
-    let mut minion = MinionId(last.saturating_add(1));
-    while txn.has::<MinionRow>(minion)? {
-        minion.0 = minion.0.checked_add(1).unwrap_or(1);
-    }
-    Ok(minion)
-}
-
-/// Registers a minion and assigns an id to a new one. A minion that missed the reply to its first
-/// registration is recognized by its disks.
-fn register(txn: &mut Txn<'_>, registration: &Registration) -> Result<Outcome, FsError> {
-    if let (Some(theirs), Some(row)) = (registration.filesystem, txn.row::<FilesystemRow>(())?)
-        && theirs != row.filesystem
-    {
-        return Err(FsError::WrongFilesystem {
-            ours: row.filesystem,
-            theirs,
-        });
-    }
-    let mut numbers = txn.row::<NumbersRow>(())?.unwrap_or_default();
-    let minion = match registration.minion {
-        Some(minion) => minion,
-        None => match by_disks(txn, registration)? {
-            Some(minion) => minion,
-            None => free_number(txn, numbers.minion)?,
-        },
-    };
-    // An id above the counter was assigned in a lost log tail.
-    numbers.minion = numbers.minion.max(minion.0);
-    txn.put((), &numbers);
-    let before = txn.row::<MinionRow>(minion)?;
-    let incarnation = before.as_ref().map_or(0, |row| row.incarnation) + 1;
-    let row = MinionRow {
-        registration: registration.clone(),
-        incarnation,
-        owner: before.as_ref().and_then(|row| row.owner),
-        drains: before.is_some_and(|row| row.drains),
-    };
-    txn.put(minion, &row);
-    Ok(Outcome::Registered {
-        minion,
-        incarnation,
-    })
-}
-
-fn own_minion(txn: &mut Txn<'_>, minion: MinionId, owner: IdentityId) -> Result<Outcome, FsError> {
-    let row = txn.row::<MinionRow>(minion)?;
-    let mut row = row.ok_or(FsError::UnknownMinion(minion))?;
-    row.owner = Some(owner);
-    txn.put(minion, &row);
-    Ok(Outcome::Done)
-}
-
-/// Starts or stops draining a minion; `None` removes the minion.
-fn drain(txn: &mut Txn<'_>, minion: MinionId, drains: Option<bool>) -> Result<Outcome, FsError> {
-    let row = txn.row::<MinionRow>(minion)?;
-    let row = row.ok_or(FsError::UnknownMinion(minion))?;
-    match drains {
-        Some(drains) => txn.put(minion, &MinionRow { drains, ..row }),
-        None => txn.delete::<MinionRow>(minion),
-    }
-    Ok(Outcome::Done)
-}
-
-fn by_disks(txn: &Txn<'_>, registration: &Registration) -> Result<Option<MinionId>, FsError> {
-    let mut found = None;
-    txn.each(
-        all::minions().prefix(),
-        Direction::Up,
-        |key, row: MinionRow| {
-            let known = &row.registration.disks;
-            let shares = registration
-                .disks
-                .iter()
-                .any(|disk| known.iter().any(|other| other.disk == disk.disk));
-            match key {
-                Key::Minion(minion) if shares => {
-                    found = Some(minion);
-                    ControlFlow::Break(())
-                }
-                _ => ControlFlow::Continue(()),
-            }
-        },
-    )?;
-    Ok(found)
 }

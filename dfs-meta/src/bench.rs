@@ -110,7 +110,7 @@ impl Bench {
             host: "h".to_owned(),
             purpose: "test".to_owned(),
         };
-        for act in [format, open] {
+        for act in [format, Act::Bound, open] {
             assert_eq!(bench.act(act), Outcome::Done);
         }
         bench
@@ -120,7 +120,17 @@ impl Bench {
         self.machine.reader()
     }
 
-    pub(crate) fn act(&mut self, act: Act) -> Outcome {
+    /// Applies all steps of an act, as a leader does.
+    pub(crate) fn act(&mut self, mut act: Act) -> Outcome {
+        loop {
+            match self.step(act) {
+                Outcome::Unfinished(next) => act = *next,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    pub(crate) fn step(&mut self, act: Act) -> Outcome {
         self.index += 1;
         let now = Timestamp::from_nanos(i128::from(self.index) * 1_000_000_000);
         let applied = self.machine.apply(at(self.index), &[Command { now, act }]);

@@ -11,7 +11,7 @@ pub use crate::{
     history::HistoryChange,
     identity::TrustChange,
     machines::MachinesChange,
-    tables::rows::{PositionRow as Position, Wants},
+    tables::rows::{PositionRow as Position, UseId, Wants},
 };
 use dfs_proto::{
     block::Copies,
@@ -243,6 +243,10 @@ pub enum Act {
     },
     /// Changes stripes or their settings. Returns `Done`.
     Cold(ColdChange),
+    /// Makes all later commands bounded (N14). Needs format level 8. Returns `Done`.
+    Bound,
+    /// Continues a `SealMeasured` at this reference to its block. Returns `Sealed`.
+    SealFrom(UseId, Vec<Measured>),
 }
 
 /// A step on the way of late changes.
@@ -314,6 +318,8 @@ pub enum CompactionStep {
     End(u32),
     /// Points extents at the new block once every replica is whole.
     Swap(Vec<Move>),
+    /// Like `Swap`, for one step's references from this one on. Returns `SwappedUntil` if some remain.
+    SwapFrom(Vec<Move>, Option<UseId>),
 }
 
 /// The result of applying a command.
@@ -345,6 +351,10 @@ pub enum Outcome {
     Sealed(Option<u32>),
     /// The files whose extents moved.
     Swapped(Vec<InodeId>),
+    /// Those files, and the reference at which the swap continues.
+    SwappedUntil(Vec<InodeId>, UseId),
+    /// The command has done one step of its work. The leader proposes this act for the rest (N14).
+    Unfinished(Box<Act>),
     /// The result of a garbage collection step.
     Collected {
         /// Blocks that minions must now drop.
@@ -378,6 +388,8 @@ impl Command {
             | Act::DrainMinion { .. }
             | Act::RemoveMinion { .. }
             | Act::SealMeasured { .. }
+            | Act::SealFrom(..)
+            | Act::Bound
             | Act::CollectGarbage { .. }
             | Act::Quota { .. }
             | Act::Policy { .. }

@@ -41,6 +41,34 @@ pub fn lock(
     inode: InodeId,
     wish: &LockWish,
 ) -> Result<(), FsError> {
+    let held = &mut all_of(txn, inode)?;
+    lock_beside(txn, session, (inode, wish), held)
+}
+
+/// Like [`lock`] for each wish in turn. Reads the locks of an inode only once.
+pub fn lock_all<'a>(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    wishes: impl Iterator<Item = &'a (InodeId, LockWish)>,
+) -> Result<(), FsError> {
+    let mut known = BTreeMap::new();
+    for (inode, wish) in wishes {
+        let mut held = known
+            .remove(inode)
+            .map_or_else(|| all_of(txn, *inode), Ok)?;
+        lock_beside(txn, session, (*inode, wish), &mut held)?;
+        known.insert(*inode, held);
+    }
+    Ok(())
+}
+
+/// Adds a lock to the tables, and to the locks that are `held` on its inode.
+fn lock_beside(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    (inode, wish): (InodeId, &LockWish),
+    held: &mut Vec<LockHeld>,
+) -> Result<(), FsError> {
     check_range(wish.range)?;
     if !txn.has::<OpenRow>((session, inode))? {
         return Err(FsError::Stale(inode));
@@ -49,8 +77,7 @@ pub fn lock(
         session,
         number: wish.owner,
     };
-    let held = all_of(txn, inode)?;
-    if in_the_way(&held, owner, wish).is_some() {
+    if in_the_way(held, owner, wish).is_some() {
         return Err(FsError::Locked);
     }
     let mut row = txn.row::<LockRow>((inode, owner))?.unwrap_or_default();
@@ -66,6 +93,8 @@ pub fn lock(
     )?;
     txn.put((inode, owner), &row);
     count(txn, session, inode, before, after)?;
+    held.retain(|one| one.owner != owner);
+    held.extend(spans_of(owner, &row));
     Ok(())
 }
 
@@ -196,13 +225,7 @@ pub fn all_of(read: &impl Rows, inode: InodeId) -> Result<Vec<LockHeld>, Damage>
     let mut held = Vec::new();
     let range = all::locks(inode).prefix();
     read.each(range, Direction::Up, |key, row: LockRow| {
-        let owner = owner_of(key);
-        held.extend(row.spans.iter().map(|span| LockHeld {
-            owner,
-            range: span.range,
-            kind: span.kind,
-            pid: span.pid,
-        }));
+        held.extend(spans_of(owner_of(key), &row));
         ControlFlow::Continue(())
     })?;
     Ok(held)
@@ -217,6 +240,15 @@ pub fn in_the_way(held: &[LockHeld], owner: LockOwner, wish: &LockWish) -> Optio
         })
         .min_by_key(|other| (other.range.start, other.owner.session == owner.session))
         .copied()
+}
+
+fn spans_of(owner: LockOwner, row: &LockRow) -> impl Iterator<Item = LockHeld> {
+    row.spans.iter().map(move |span| LockHeld {
+        owner,
+        range: span.range,
+        kind: span.kind,
+        pid: span.pid,
+    })
 }
 
 fn owner_of(key: Key<'_>) -> LockOwner {

@@ -5,7 +5,7 @@ pub mod lapse;
 
 use crate::namespace::outbox;
 use crate::{
-    blocks::{allocate, commit, range, seal},
+    blocks::{allocate, commit, range, seal, truncate},
     command::Grant,
     locks,
     namespace::{acl, link, lookup, make, open, rename, session, setattr, unlink, xattr},
@@ -86,6 +86,26 @@ pub fn operate(
             locks(txn, session, change)
         }
         Change::Access { accesses } => setattr::access(txn, now, accesses).map(|()| Changed::Done),
+    }
+}
+
+/// Applies one step of a change that is too large for a command (N14). Returns `false`, and changes
+/// nothing, once [`operate`] can apply the change.
+pub fn operate_in_part(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    session: SessionId,
+    change: &Change,
+    grant: &Grant,
+) -> Result<bool, FsError> {
+    match change {
+        Change::SetAttr { inode, set } => set.size.map_or(Ok(false), |size| {
+            truncate::approach(txn, now, *inode, size, set.kill_privileges)
+        }),
+        Change::Commit { files, synced, .. } => {
+            commit::approach(txn, now, session, files, synced, growth(grant))
+        }
+        _ => Ok(false),
     }
 }
 

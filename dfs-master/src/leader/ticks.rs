@@ -112,6 +112,7 @@ impl Ticks {
         sweep_leases(sessions, now);
         sessions.wait_queues.lock().lapse(now);
         note("ending plain TCP", trust.close_when_joined().await);
+        note("format level", leader.bound_commands().await.map(drop));
         note("block sealing", self.sealing.step(repair).await);
         note("snapshots", self.schedule.step(snapshots).await);
         // Before the eviction, which waits for conversions.

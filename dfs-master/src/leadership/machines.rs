@@ -4,7 +4,7 @@ use super::{Leadership, MACHINES_LEVEL, UPKEEP_LEVEL};
 use dfs_meta::{
     command::{Act, MachinesChange},
     tables::{
-        rows::{MachinesRow, UpkeepRow},
+        rows::{BoundedRow, MachinesRow, UpkeepRow},
         txn::Rows,
     },
 };
@@ -53,6 +53,17 @@ impl Leadership {
         (exists || self.have_all_shown(level))
             .then_some(())
             .ok_or_else(|| FsError::Invalid(why.to_owned()))
+    }
+
+    /// Makes commands bounded once each member has shown that it can apply them (N14). Returns whether they are.
+    pub(crate) async fn bound_commands(&self) -> Result<bool, FsError> {
+        if self.reader.view_tables().has::<BoundedRow>(())? {
+            return Ok(true);
+        }
+        match self.have_all_shown(super::level::SIZE_LEVEL) {
+            true => self.act(Act::Bound).await.map(|_| true),
+            false => Ok(false),
+        }
     }
 
     /// Whether [`UpkeepRow`] can be changed.

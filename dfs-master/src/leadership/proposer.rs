@@ -41,6 +41,8 @@ struct Waiting {
 /// A proposed act that is queued or already logged.
 pub struct Proposal {
     outcome: oneshot::Receiver<Proposed>,
+    /// The queue for the further steps of a large act.
+    waiting: mpsc::WeakSender<Waiting>,
 }
 
 impl Proposal {
@@ -48,8 +50,31 @@ impl Proposal {
     /// still be applied. An error means that the log and this leader have stopped, and the outcome
     /// is unknown.
     pub async fn outcome(self) -> Proposed {
-        let outcome = self.outcome.await;
-        outcome.unwrap_or_else(|_| Err(unavailable("the log has stopped")))
+        self.last_outcome(None).await
+    }
+
+    /// Proposes the act's further steps, each behind the commands that have arrived meanwhile (N14).
+    async fn last_outcome(mut self, step_timeout: Option<Duration>) -> Proposed {
+        let stopped = || unavailable("the log has stopped");
+        loop {
+            let outcome = match step_timeout {
+                Some(wait) => timeout(wait, self.outcome)
+                    .await
+                    .map_err(|_| unavailable("logging the change timed out"))?,
+                None => self.outcome.await,
+            };
+            let act = match outcome.map_err(|_| stopped())?? {
+                (_, Outcome::Unfinished(act)) => *act,
+                last => return Ok(last),
+            };
+            let answer;
+            (answer, self.outcome) = oneshot::channel();
+            let waiting = self.waiting.upgrade().ok_or_else(stopped)?;
+            waiting
+                .send(Waiting { act, answer })
+                .await
+                .map_err(|_| stopped())?;
+        }
     }
 }
 
@@ -129,15 +154,17 @@ impl Proposer {
         let place = place.map_err(|_| unavailable("the master's log queue is full"))?;
         let place = place.map_err(|_| unavailable("the master is going down"))?;
         place.send(Waiting { act, answer });
-        Ok(Proposal { outcome })
+        let waiting = self.waiting.downgrade();
+        Ok(Proposal { outcome, waiting })
     }
 
     /// Logs and applies an act, and returns its outcome. After a timeout the act may still be
     /// applied.
     pub async fn propose(&self, act: Act) -> Proposed {
-        let proposed = async { self.submit(act).await?.outcome().await };
-        let proposed = timeout(ANSWER_TIMEOUT, proposed).await;
-        proposed.unwrap_or_else(|_| Err(unavailable("logging the change timed out")))
+        self.submit(act)
+            .await?
+            .last_outcome(Some(ANSWER_TIMEOUT))
+            .await
     }
 }
 

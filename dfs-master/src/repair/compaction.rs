@@ -8,7 +8,7 @@ use super::{
 use crate::minions::{Member, Wish, choose};
 use dfs_meta::{
     cold::form,
-    command::{Act, CompactionStep, Outcome},
+    command::{Act, CompactionStep, Outcome, UseId},
     reader::{BlockRow, Wants, moves},
 };
 use dfs_proto::{
@@ -282,12 +282,18 @@ async fn swap_in(repair: &Repair, block: BlockId) -> Result<(), FsError> {
     let Some(compaction) = repair.jobs.lock().end_compaction(block, repair.now()) else {
         return Ok(());
     };
-    let mut files = 0;
+    let (mut files, is_bounded) = (0, repair.bound_commands().await?);
     for moves in compaction.moves.chunks(MOVES_AT_ONCE) {
-        let swap = CompactionStep::Swap(moves.to_vec());
-        let changed = step(repair, block, compaction.session, swap).await?;
-        files += changed.len();
-        recall(repair, changed);
+        let mut swap = Some(match is_bounded {
+            true => CompactionStep::SwapFrom(moves.to_vec(), None),
+            false => CompactionStep::Swap(moves.to_vec()),
+        });
+        while let Some(part) = swap {
+            let (changed, next) = step(repair, block, compaction.session, part).await?;
+            files += changed.len();
+            recall(repair, changed);
+            swap = next.map(|from| CompactionStep::SwapFrom(moves.to_vec(), Some(from)));
+        }
     }
     let source = compaction.source;
     tracing::debug!(%source, %block, files, "compaction finished");
@@ -321,14 +327,15 @@ async fn step(
     block: BlockId,
     session: SessionId,
     step: CompactionStep,
-) -> Result<Vec<InodeId>, FsError> {
+) -> Result<(Vec<InodeId>, Option<UseId>), FsError> {
     let act = Act::Compaction {
         block,
         session,
         step,
     };
     match repair.act(act).await? {
-        Outcome::Swapped(files) => Ok(files),
+        Outcome::Swapped(files) => Ok((files, None)),
+        Outcome::SwappedUntil(files, next) => Ok((files, Some(next))),
         other => Err(crate::leadership::unexpected(&other)),
     }
 }

@@ -121,7 +121,7 @@ impl Leader {
         let mut delivery = plan.delivery(&self.reader.view_tables(), &host, self.proposer.now())?;
         let items = delivery.folders.iter().flat_map(|folder| &folder.items);
         let mut missing: u64 = items
-            .map(|item| (item.path.len() + item.commits.len() + 2) as u64)
+            .map(|item| (item.path.len() + item.commits.len() + 3) as u64)
             .sum();
         while missing > 0 {
             let ids = self.new_inodes(missing).await?;

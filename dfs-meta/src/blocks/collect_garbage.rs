@@ -21,7 +21,7 @@ use crate::{
     },
 };
 use dfs_proto::{
-    attr::Acls,
+    attr::{AclKind, Acls},
     error::FsError,
     extent::FileRange,
     id::{BlockId, InodeId},
@@ -100,8 +100,8 @@ pub fn note_anew(txn: &mut Txn<'_>, now: Timestamp, block: BlockId) -> Result<()
     note_unused(txn, now, vec![block])
 }
 
-/// Removes an unlinked, closed inode and its dependent rows. An inode with very many extents
-/// remains as an unreachable row until they are trimmed.
+/// Removes an unlinked, closed inode and its dependent rows. An inode with very many of them,
+/// or one of many in a command, remains as an unreachable row until they are trimmed.
 pub fn drop_inode(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -119,8 +119,15 @@ pub fn drop_inode(
         policy::set::forget(txn, inode)?;
     }
     quota::dropped(txn, row.quota.take(), stored)?;
+    let waits = row.xattrs > extents::AT_ONCE_MAX && txn.is_bounded()?
+        || row.extents.max(row.xattrs) > 1 && txn.is_spent()?;
     if row.xattrs > 0 {
-        delete_xattrs(txn, inode)?;
+        match waits {
+            true => [AclKind::Access, AclKind::Default]
+                .into_iter()
+                .for_each(|kind| txn.delete::<XattrRow>((inode, kind.name()))),
+            false => _ = delete_xattrs(txn, inode, usize::MAX)?,
+        }
         row.xattrs = 0;
         row.acls = Acls::default();
     }
@@ -128,7 +135,7 @@ pub fn drop_inode(
         txn.delete::<InlineRow>(inode);
     }
     let trimming = txn.has::<TrimRow>(inode)?;
-    if trimming || row.extents > extents::AT_ONCE_MAX {
+    if trimming || waits || row.extents > extents::AT_ONCE_MAX {
         trim_later(txn, inode, row);
         if !trimming {
             txn.insert(inode, &TrimRow);
@@ -142,16 +149,17 @@ pub fn drop_inode(
     Ok(())
 }
 
-fn delete_xattrs(txn: &mut Txn<'_>, inode: InodeId) -> Result<(), Damage> {
+/// Deletes at most `limit` attributes, and returns their number.
+fn delete_xattrs(txn: &mut Txn<'_>, inode: InodeId, limit: usize) -> Result<usize, Damage> {
     let range = all::xattrs(inode).prefix();
-    let names = txn.page(range, usize::MAX, |key, _: XattrRow| match key {
+    let names = txn.page(range, limit, |key, _: XattrRow| match key {
         Key::Xattr { name, .. } => name.to_vec(),
         _ => unreachable!("the range is of attributes"),
     })?;
-    for name in names {
-        txn.delete::<XattrRow>((inode, &name));
+    for name in &names {
+        txn.delete::<XattrRow>((inode, name));
     }
-    Ok(())
+    Ok(names.len())
 }
 
 /// Reduces an inode to an unreachable row that remains until its extents are trimmed.
@@ -171,7 +179,7 @@ pub fn drop_forgotten(txn: &mut Txn<'_>, inode: InodeId, mut row: InodeRow) -> R
         quota::count::forget_quota(txn, inode)?;
         policy::set::forget(txn, inode)?;
     }
-    delete_xattrs(txn, inode)?;
+    delete_xattrs(txn, inode, usize::MAX)?;
     txn.delete::<InlineRow>(inode);
     row.quota = None;
     row.xattrs = 0;
@@ -181,17 +189,19 @@ pub fn drop_forgotten(txn: &mut Txn<'_>, inode: InodeId, mut row: InodeRow) -> R
     Ok(())
 }
 
-/// Removes at most `budget` extents that belong to no live file. Returns the remaining budget.
+/// Removes at most `budget` extents and attributes that belong to no live file. Returns the remaining budget.
 pub fn trim_step(txn: &mut Txn<'_>, now: Timestamp, budget: u32) -> Result<u32, FsError> {
-    let mut left = budget;
+    let (mut left, mut rest) = (budget, all::trims().prefix());
     while left > 0 {
-        let next = txn.page(all::trims().prefix(), 1, |key, _: TrimRow| match key {
+        let next = txn.page(rest, 1, |key, _: TrimRow| match key {
             Key::Trim(inode) => inode,
             _ => unreachable!("the range is of trims"),
         })?;
         let Some(inode) = next.first() else {
             return Ok(left);
         };
+        // A scan from the start would pass every row that this step has erased.
+        rest = KeyRange::from(all::trims(), Key::Trim(*inode));
         left = trim_one(txn, now, *inode, left)?;
     }
     Ok(0)
@@ -225,7 +235,11 @@ fn trim_one(
     }
     let blocks = dead.iter().map(|(_, extent)| extent.block).collect();
     note_unused(txn, now, blocks)?;
-    if dead.len() == limit {
+    let mut removed = dead.len();
+    if alive.is_none() && txn.is_bounded()? {
+        removed += delete_xattrs(txn, inode, limit - removed)?;
+    }
+    if removed == limit {
         return Ok(0);
     }
     txn.delete::<TrimRow>(inode);
@@ -233,7 +247,7 @@ fn trim_one(
         txn.delete::<InodeRow>(inode);
     }
     // Charge at least one unit, even if there was nothing to remove.
-    let spent = u32::try_from(dead.len()).expect("below the budget").max(1);
+    let spent = u32::try_from(removed).expect("below the budget").max(1);
     Ok(budget.saturating_sub(spent))
 }
 

@@ -23,7 +23,13 @@ use dfs_proto::{
     id::{BlockId, InodeId, SessionId},
     time::Timestamp,
 };
-use std::{collections::BTreeMap, ops::ControlFlow};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+};
+
+/// The whole extents that a commit replaces atomically: 16 MiB of pages.
+const REPLACED_MAX: u32 = 4096;
 
 /// Records how far a session's blocks are synced on every replica. Skips blocks that no longer
 /// exist or belong to another session.
@@ -133,6 +139,90 @@ pub fn commit(
         .collect::<Result<Vec<Attr>, FsError>>()?;
     collect_garbage::note_unused(txn, now, gone)?;
     Ok(attrs)
+}
+
+/// Commits the first bytes of a write that replaces too many extents for one command. Returns whether
+/// it has. The last step applies the whole commit, so repeated steps cannot reorder its extents.
+pub fn approach(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    session: SessionId,
+    files: &[FileCommit],
+    synced: &[(BlockId, u32)],
+    growth: Growth,
+) -> Result<bool, FsError> {
+    for whole in files {
+        let CommitBytes::Extents {
+            extents,
+            from_inline: None,
+        } = &whole.bytes
+        else {
+            continue;
+        };
+        let row = txn.row::<InodeRow>(whole.inode)?;
+        if let Some(before) = row.filter(|row| row.extents > REPLACED_MAX)
+            && txn.is_bounded()?
+            && let Some(first) = first_step(txn, (whole.inode, &before), extents)?
+        {
+            own_blocks(txn, session, extents)?;
+            let bytes = CommitBytes::Extents {
+                extents: first,
+                from_inline: None,
+            };
+            commit(
+                txn,
+                now,
+                session,
+                &[FileCommit { bytes, ..*whole }],
+                synced,
+                growth,
+            )?;
+            // A late change takes the commit's time as proof that all its bytes have arrived (W6).
+            let mut row = row_of(txn, whole.inode)?;
+            (row.mtime, row.ctime) = (before.mtime, before.ctime);
+            txn.put(whole.inode, &row);
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The beginning of `extents`, if all of them would replace too many others.
+fn first_step(
+    txn: &Txn<'_>,
+    (inode, row): (InodeId, &InodeRow),
+    extents: &[Extent],
+) -> Result<Option<Vec<Extent>>, FsError> {
+    // The extents of earlier steps do not count, so that each step advances.
+    let origin = |one: &Extent| {
+        (
+            one.block,
+            one.file_offset.wrapping_sub(one.block_offset.into()),
+        )
+    };
+    let own = BTreeSet::from_iter(extents.iter().map(origin));
+    let (map, mut replaced, mut step_end) = (extents::Map::of(inode, row), 0, (0, 0));
+    for (at, extent) in extents.iter().enumerate() {
+        let range = extent.range().overlap(FileRange::of(0, row.size));
+        map.overlapping(txn, range, |old| {
+            if old.clip(range) == Some(old) && !own.contains(&origin(&old)) {
+                replaced += 1;
+                if replaced == extents::AT_ONCE_MAX {
+                    step_end = (at, old.range().end);
+                }
+            }
+            match replaced > REPLACED_MAX {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        })?;
+        if replaced > REPLACED_MAX {
+            let (last, end) = step_end;
+            let part = clip(&extents[last], FileRange::of(0, end));
+            return Ok(Some(extents[..last].iter().copied().chain(part).collect()));
+        }
+    }
+    Ok(None)
 }
 
 fn clip(extent: &Extent, range: FileRange) -> Option<Extent> {

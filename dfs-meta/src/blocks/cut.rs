@@ -8,12 +8,12 @@ use crate::tables::rows::OpenRow;
 use crate::tables::rows::OutboxRow;
 use crate::{
     blocks::{
-        extents::{self, Map},
+        extents::{self, AT_ONCE_MAX, Map},
         truncate,
-        uses::{Use, replace_old, uses},
+        uses::{USES_MAX, Use, page, replace_old, uses},
     },
     tables::{
-        rows::{BlockRow, Body, InodeRow},
+        rows::{BlockRow, Body, InodeRow, UseId},
         txn::{Rows, Txn},
     },
 };
@@ -26,7 +26,81 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, ops::ControlFlow};
 
-/// Removes the bytes of `block` at or above `length` from all files.
+/// The lost extents that one step removes, and the extents that it reads of each file.
+const STEP: usize = AT_ONCE_MAX as usize;
+
+/// The parts of an extent below and above a length of its block.
+fn split(extent: &Extent, length: u32) -> (Option<Extent>, Option<Extent>) {
+    let end = extent.file_offset + u64::from(length.saturating_sub(extent.block_offset));
+    let rest = FileRange {
+        start: end,
+        end: u64::MAX,
+    };
+    (extent.clip(FileRange::of(0, end)), extent.clip(rest))
+}
+
+/// Removes some of the bytes of `block` at or above `length`, from the reference `from` on. Returns the
+/// reference at which the next step begins, if one is needed.
+pub fn step(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    (block, from): (BlockId, Option<UseId>),
+    length: u32,
+) -> Result<Option<UseId>, FsError> {
+    let is_lost = |one: &&Use| one.extent.block_end() > length;
+    let found = page(txn, block, from, USES_MAX)?;
+    let (first, end) = (
+        found.iter().find(is_lost).map(Use::id),
+        found.get(USES_MAX - 1).map(Use::id),
+    );
+    if first.is_none() {
+        return Ok(end);
+    }
+    let mut lost: BTreeMap<(InodeId, u32), Vec<Extent>> = BTreeMap::new();
+    for one in found
+        .iter()
+        .filter(is_lost)
+        .filter(|one| one.until.is_none())
+    {
+        lost.entry((one.map.inode, one.map.generation))
+            .or_default()
+            .push(one.extent);
+    }
+    // A step that has changed nothing must not be repeated: its rows contradict each other.
+    let mut read = 0;
+    for ((inode, generation), mut whole) in lost {
+        if txn.is_spent()? || read > 16 * STEP && txn.changed() > 0 {
+            return Ok(first);
+        }
+        whole.sort_unstable_by_key(|extent| std::cmp::Reverse(extent.file_offset));
+        let mut has_more = whole.len() > STEP;
+        whole.truncate(STEP);
+        match txn.row::<InodeRow>(inode)? {
+            Some(row) if row.generation == generation && !row.is_gone() => {
+                read += STEP.min(row.extents as usize);
+                let parts = Vec::from_iter(whole.iter().filter_map(|one| split(one, length).1));
+                has_more |= !cut_file(txn, now, inode, row, &parts)?;
+            }
+            Some(_) | None => whole
+                .iter()
+                .for_each(|one| extents::erase(txn, Map { inode, generation }, one)),
+        }
+        if has_more && txn.changed() > 0 {
+            return Ok(first);
+        }
+    }
+    // The versions just saved, and the parts that a truncation has moved to a new generation.
+    let again = page(txn, block, first, USES_MAX)?;
+    for one in again.iter().filter(is_lost) {
+        if txn.is_spent()? || one.until.is_none() && txn.changed() > 0 {
+            return Ok(first);
+        }
+        replace_old(txn, one, split(&one.extent, length).0.as_slice())?;
+    }
+    Ok(again.get(USES_MAX - 1).map(|last| end.unwrap_or(last.id())))
+}
+
+/// Like all [`step`]s at once, for the entries of earlier releases.
 pub fn above(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -34,14 +108,7 @@ pub fn above(
     length: u32,
 ) -> Result<(), FsError> {
     let mut lost: BTreeMap<(InodeId, u32), Vec<Extent>> = BTreeMap::new();
-    let split = |extent: &Extent| {
-        let end = extent.file_offset + u64::from(length.saturating_sub(extent.block_offset));
-        let rest = FileRange {
-            start: end,
-            end: u64::MAX,
-        };
-        (extent.clip(FileRange::of(0, end)), extent.clip(rest))
-    };
+    let split = |extent: &Extent| split(extent, length);
     for Use { map, extent, until } in uses(txn, block)? {
         if let (None, (_, Some(part))) = (until, split(&extent)) {
             lost.entry((map.inode, map.generation))
@@ -68,13 +135,14 @@ pub fn above(
     Ok(())
 }
 
+/// Returns `false` if it has only shortened the file towards the lost parts.
 fn cut_file(
     txn: &mut Txn<'_>,
     now: Timestamp,
     inode: InodeId,
     mut row: InodeRow,
     parts: &[Extent],
-) -> Result<(), FsError> {
+) -> Result<bool, FsError> {
     let stored = row.stored;
     let mut lost = Vec::new();
     for part in parts {
@@ -82,16 +150,38 @@ fn cut_file(
     }
     // A reverse row that contradicts the file's extents must not truncate the file.
     let Some(first) = lost.iter().map(|part| part.file_offset).min() else {
-        return Ok(());
+        return Ok(true);
     };
+    let writer = txn
+        .row::<BlockRow>(lost[0].block)?
+        .map(|block| block.session);
+    let mut retained = None;
+    if row.extents > AT_ONCE_MAX && row.body == Body::Extents && txn.is_bounded()? {
+        // The last extents decide, and the file's unsynced blocks show its other writers.
+        let tail = Map::of(inode, &row).last_within(txn, 0..row.size, STEP)?;
+        let (end, mut has_writer) = retained_end(txn, inode, &tail, writer)?;
+        for (block, _) in &row.unsynced {
+            has_writer |= has_other_writer(txn, inode, txn.row(*block)?.as_ref(), writer)?;
+        }
+        let reached = tail.get(STEP - 1).map_or(0, |extent| extent.file_offset);
+        if !has_writer && end == 0 && reached > first {
+            truncate::truncate(txn, now, inode, &mut row, reached)?;
+            txn.put(inode, &row);
+            return Ok(false);
+        }
+        retained = Some((end, has_writer));
+    }
     for part in &lost {
         extents::remove(txn, inode, &mut row, part.range())?;
     }
     extents::recount(txn, stored, &row)?;
-    let writer = txn
-        .row::<BlockRow>(lost[0].block)?
-        .map(|block| block.session);
-    let (end, has_writer) = retained_end(txn, (inode, &row), writer)?;
+    let (end, has_writer) = match retained {
+        Some(retained) => retained,
+        None => {
+            let all = Map::of(inode, &row).last_within(txn, 0..u64::MAX, usize::MAX)?;
+            retained_end(txn, inode, &all, writer)?
+        }
+    };
     let size = if has_writer {
         row.size
     } else {
@@ -105,38 +195,42 @@ fn cut_file(
         row.body = Body::Empty;
     }
     txn.put(inode, &row);
-    Ok(())
+    Ok(true)
 }
 
-/// The end of the last byte of a file that is known to be synced. Also returns whether another session
+/// Whether another session than the `lost` one has written a block, and holds the file open.
+fn has_other_writer(
+    txn: &Txn<'_>,
+    inode: InodeId,
+    block: Option<&BlockRow>,
+    lost: Option<SessionId>,
+) -> Result<bool, FsError> {
+    let Some(other) = block
+        .map(|row| row.session)
+        .filter(|one| Some(*one) != lost)
+    else {
+        return Ok(false);
+    };
+    // Earlier builds truncate, and no session has an outbox beside them.
+    Ok(txn.has::<OutboxRow>(other)? && txn.has::<OpenRow>((other, inode))?)
+}
+
+/// The end of the last byte of `extents` that is known to be synced. Also returns whether another session
 /// than the `lost` one has written the file and still holds it open.
 fn retained_end(
     txn: &Txn<'_>,
-    (inode, row): (InodeId, &InodeRow),
+    inode: InodeId,
+    extents: &[Extent],
     lost: Option<SessionId>,
 ) -> Result<(u64, bool), FsError> {
     let (mut end, mut has_writer) = (0, false);
     let mut synced: BTreeMap<BlockId, u32> = BTreeMap::new();
-    let mut extents = Vec::new();
-    let everything = FileRange::of(0, u64::MAX);
-    Map::of(inode, row).overlapping(txn, everything, |extent| {
-        extents.push(extent);
-        ControlFlow::Continue(())
-    })?;
     for extent in extents {
         let upto = match synced.entry(extent.block) {
             std::collections::btree_map::Entry::Occupied(known) => *known.get(),
             std::collections::btree_map::Entry::Vacant(unknown) => {
                 let row = txn.row::<BlockRow>(extent.block)?;
-                // Earlier builds truncate, and no session has an outbox beside them.
-                if let Some(other) = row
-                    .as_ref()
-                    .map(|row| row.session)
-                    .filter(|one| Some(*one) != lost)
-                {
-                    has_writer |=
-                        txn.has::<OutboxRow>(other)? && txn.has::<OpenRow>((other, inode))?;
-                }
+                has_writer |= has_other_writer(txn, inode, row.as_ref(), lost)?;
                 *unknown.insert(row.map_or(0, |row| row.synced))
             }
         };

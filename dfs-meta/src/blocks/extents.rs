@@ -93,6 +93,25 @@ impl Map {
         Ok(last)
     }
 
+    /// The last `limit` extents that begin at these offsets, last first.
+    pub fn last_within(
+        self,
+        read: &impl Rows,
+        offsets: std::ops::Range<u64>,
+        limit: usize,
+    ) -> Result<Vec<Extent>, Damage> {
+        let mut found = Vec::new();
+        let range = KeyRange::between(self.key(offsets.start), self.key(offsets.end));
+        read.each(range, Direction::Down, |key, row: ExtentRow| {
+            found.push(row.at(offset_of(key)));
+            match found.len() < limit {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        })?;
+        Ok(found)
+    }
+
     /// The last extent.
     pub fn last(self, read: &impl Rows) -> Result<Option<Extent>, Damage> {
         self.last_before(read, u64::MAX)

@@ -1,10 +1,10 @@
 //! Seals blocks at a final length, given by the writer or measured on the replicas.
 
 use crate::{
-    blocks::{collect_garbage, cut, space},
+    blocks::{collect_garbage, cut, space, uses},
     tables::{
         key::{Key, all},
-        rows::{BlockRow, BlockState, ReplicaHealth, WritingRow},
+        rows::{BlockRow, BlockState, ReplicaHealth, UseId, WritingRow},
         txn::{Rows, Txn},
     },
 };
@@ -15,6 +15,10 @@ use dfs_proto::{
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
+use std::ops::ControlFlow::{self, Break, Continue};
+
+/// The blocks that the end of a session examines.
+const BLOCKS_AT_ONCE_MAX: usize = 1024;
 
 /// The length of one replica, as measured by its minion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -46,7 +50,7 @@ pub fn by_writer(
         }
         BlockState::Open => {}
     }
-    let named = space::named_end(txn, block)?;
+    let (named, _) = uses::end(txn, block)?;
     if length > BLOCK_BYTES_MAX || length < named.max(row.synced) {
         return Err(FsError::Invalid(format!(
             "block {block} cannot be sealed at {length}: {named} bytes of it were committed and {} \
@@ -66,23 +70,26 @@ pub fn by_writer(
 /// - If there is none, the longest sets it, and committed but unsynced bytes are lost (D3).
 /// - If no replica holds even the synced bytes, the block waits for its minions to return.
 /// - An unreferenced open block is sealed at length zero.
+/// - If the block has too many references to read at once, the longest replica sets the length.
+///
+/// Lost bytes leave their files first. If that takes several steps, returns the next value of `from`.
 pub fn by_measure(
     txn: &mut Txn<'_>,
     now: Timestamp,
-    block: BlockId,
+    (block, from): (BlockId, Option<UseId>),
     measured: &[Measured],
     waited: bool,
-) -> Result<Option<u32>, FsError> {
+) -> Result<ControlFlow<Option<u32>, UseId>, FsError> {
     let Some(mut row) = txn.row::<BlockRow>(block)? else {
-        return Ok(None);
+        return Ok(Break(None));
     };
     match row.state {
-        BlockState::Collecting => return Ok(None),
-        BlockState::Coded(length, _) => return Ok(Some(length)),
-        BlockState::Sealed(length) if row.is_kept() => return Ok(Some(length)),
+        BlockState::Collecting => return Ok(Break(None)),
+        BlockState::Coded(length, _) => return Ok(Break(Some(length))),
+        BlockState::Sealed(length) if row.is_kept() => return Ok(Break(Some(length))),
         BlockState::Open if !space::is_used(txn, block)? => {
             seal_at(txn, now, block, row, 0)?;
-            return Ok(Some(0));
+            return Ok(Break(Some(0)));
         }
         BlockState::Sealed(_) | BlockState::Open => {}
     }
@@ -95,20 +102,32 @@ pub fn by_measure(
         .iter()
         .all(|(minion, _)| length_at(*minion).is_some());
     if !all_measured && !waited {
-        return Ok(None);
+        return Ok(Break(None));
     }
-    let named = space::named_end(txn, block)?;
+    let (named, is_exact) = uses::end(txn, block)?;
     let lengths = row
         .replicas
         .iter()
         .filter_map(|(minion, _)| length_at(*minion));
     let valid: Vec<u32> = lengths.filter(|length| *length >= row.synced).collect();
-    let whole = valid.iter().filter(|length| **length >= named).min();
+    // Each step must choose the same length.
+    let is_known = is_exact && from.is_none();
+    let whole = valid
+        .iter()
+        .filter(|length| is_known && **length >= named)
+        .min();
     let Some(length) = whole.or(valid.iter().max()).copied() else {
-        return Ok(None);
+        return Ok(Break(None));
     };
     // A seal that no replica satisfies may be shortened, but never lengthened.
     let length = length.min(row.sealed().unwrap_or(BLOCK_BYTES_MAX));
+    let is_bounded = txn.is_bounded()?;
+    if is_bounded
+        && (length < named || !is_exact)
+        && let Some(next) = cut::step(txn, now, (block, from.filter(|_| !is_exact)), length)?
+    {
+        return Ok(Continue(next));
+    }
     for (minion, health) in &mut row.replicas {
         *health = match length_at(*minion) {
             Some(has) if has < length => ReplicaHealth::Lost,
@@ -118,11 +137,11 @@ pub fn by_measure(
     }
     row.placement += 1;
     seal_at(txn, now, block, row, length)?;
-    if length < named {
+    if length < named && !is_bounded {
         cut::above(txn, now, block, length)?;
         collect_garbage::note_unused(txn, now, vec![block])?;
     }
-    Ok(Some(length))
+    Ok(Break(Some(length)))
 }
 
 fn seal_at(
@@ -150,7 +169,13 @@ pub fn by_end_of_session(
     session: SessionId,
 ) -> Result<(), FsError> {
     let range = all::written_by(session).prefix();
-    let blocks = txn.page(range, usize::MAX, |key, _: WritingRow| match key {
+    // The leader seals any further ones by measure.
+    let limit = if txn.is_bounded()? {
+        BLOCKS_AT_ONCE_MAX
+    } else {
+        usize::MAX
+    };
+    let blocks = txn.page(range, limit, |key, _: WritingRow| match key {
         Key::Writing { block, .. } => block,
         _ => unreachable!("the range is of unsettled blocks"),
     })?;

@@ -2,7 +2,8 @@
 //!
 //! Trimming very many extents at once would block all other commands. Such a file starts a new
 //! generation with the surviving extents instead. The old generation is removed in bounded steps
-//! ([`crate::blocks::collect_garbage`]).
+//! ([`crate::blocks::collect_garbage`]). If very many extents survive too, the file shrinks from its
+//! end in steps. Each step is a whole truncation, so no hidden bytes remain that growth could expose.
 
 use crate::{
     blocks::{collect_garbage, extents, inline},
@@ -23,6 +24,42 @@ use std::ops::ControlFlow;
 
 /// The file capabilities attribute, removed when a file's data or owner changes.
 const CAPABILITY: &[u8] = b"security.capability";
+
+/// The extents that one step of a truncation removes.
+const STEP_EXTENTS: usize = 512;
+
+/// The sizes between the steps are multiples of this where possible, so that they split no database page.
+const STEP_ALIGNMENT: u64 = 64 << 10;
+
+/// Truncates a file part of the way to `size`, if one command cannot get there. Returns whether it has.
+pub fn approach(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    inode: InodeId,
+    size: u64,
+    kill_privileges: bool,
+) -> Result<bool, FsError> {
+    let is_large = |row: &InodeRow| {
+        row.body == Body::Extents && row.extents > extents::AT_ONCE_MAX && size < row.size
+    };
+    let Some(mut row) = txn.row::<InodeRow>(inode)?.filter(is_large) else {
+        return Ok(false);
+    };
+    let (map, most) = (extents::Map::of(inode, &row), extents::AT_ONCE_MAX as usize);
+    let above = map.last_within(txn, size..row.size, most + 1)?;
+    if above.len() <= most
+        || !txn.is_bounded()?
+        || map.last_within(txn, 0..size, most + 1)?.len() <= most
+    {
+        return Ok(false);
+    }
+    let exact = above[STEP_EXTENTS - 1].file_offset;
+    let aligned = Some(exact - exact % STEP_ALIGNMENT).filter(|at| *at > above[most].file_offset);
+    truncate(txn, now, inode, &mut row, aligned.unwrap_or(exact))?;
+    drop_privileges(txn, inode, &mut row, kill_privileges)?;
+    txn.put(inode, &row);
+    Ok(true)
+}
 
 /// Sets a file's size. Counts as a truncation even if the size is unchanged (D7).
 pub fn truncate(
@@ -75,7 +112,11 @@ pub fn trim(
             if !begins_anew {
                 let above = FileRange {
                     start: size,
-                    end: u64::MAX,
+                    // A scan beyond the size would pass every row that earlier steps have just erased.
+                    end: match row.extents > extents::AT_ONCE_MAX && txn.is_bounded()? {
+                        true => row.size,
+                        false => u64::MAX,
+                    },
                 };
                 let removed = extents::remove(txn, inode, row, above)?;
                 collect_garbage::note_unused(txn, now, extents::blocks_of(&removed))?;

@@ -5,9 +5,9 @@ use crate::{
     tables::{
         damage::Damage,
         key::{Key, KeyRange, all},
-        row,
-        rows::{ExtentRow, HistoryRow, InodeRow, UseRow},
-        txn::{Read, Rows, Txn},
+        row::{self, Row},
+        rows::{ExtentRow, HistoryRow, InodeRow, UseId, UseRow},
+        txn::{Direction, Read, Rows, Txn},
         version::Version,
     },
 };
@@ -15,9 +15,13 @@ use dfs_proto::{
     extent::Extent,
     id::{BlockId, InodeId},
 };
+use std::ops::ControlFlow;
 
 /// The most references that the search for a left neighbour passes. A block has few large files.
 const HOPS_MAX: usize = 8;
+
+/// The references to one block that a command reads. Only clones and tiny writes give a block more.
+pub const USES_MAX: usize = 65_536;
 
 /// A reference to a block, as its reverse row describes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +61,14 @@ impl Use {
         }
     }
 
+    /// The key of the reverse row.
+    pub fn id(&self) -> UseId {
+        UseId {
+            until: self.until,
+            ..use_of(self.map, &self.extent)
+        }
+    }
+
     /// The version that an old reference belongs to, if it has the same extent.
     pub fn version<'a>(&self, read: &'a impl Read) -> Result<Option<Version<'a>>, Damage> {
         let Some(until) = self.until else {
@@ -75,6 +87,47 @@ impl Use {
 /// All references to a block, ordered by block offset.
 pub fn uses(read: &impl Rows, block: BlockId) -> Result<Vec<Use>, Damage> {
     read.page(all::uses(block).prefix(), usize::MAX, Use::of)
+}
+
+/// At most `limit` references to a block, from its first one or from `from` on.
+pub fn page(
+    read: &impl Rows,
+    block: BlockId,
+    from: Option<UseId>,
+    limit: usize,
+) -> Result<Vec<Use>, Damage> {
+    let all = all::uses(block);
+    let range = from.map_or(all.prefix(), |from| KeyRange::from(all, UseRow::key(from)));
+    read.page(range, limit, Use::of)
+}
+
+/// The end of the referenced bytes, and whether that is exact. It is a lower bound if the block has
+/// too many references for one command.
+pub fn end(txn: &Txn<'_>, block: BlockId) -> Result<(u32, bool), Damage> {
+    let (mut end, mut left) = (
+        0,
+        if txn.is_bounded()? {
+            USES_MAX
+        } else {
+            usize::MAX
+        },
+    );
+    txn.each(all::uses(block).prefix(), Direction::Down, |key, row| {
+        let Extent {
+            block_offset, len, ..
+        } = Use::of(key, row).extent;
+        (end, left) = (block_offset.saturating_add(len).max(end), left - 1);
+        match left {
+            0 => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        }
+    })?;
+    Ok((end, left > 0))
+}
+
+/// Whether a block has too many references for one command.
+pub fn is_crowded(txn: &Txn<'_>, block: BlockId) -> Result<bool, Damage> {
+    Ok(txn.is_bounded()? && !end(txn, block)?.1)
 }
 
 /// Replaces an old extent with `parts`, which lie within its range.

@@ -275,7 +275,7 @@ fn extent_of(key: Key<'_>, row: ExtentRow) -> Extent {
 }
 
 /// The extents from an offset on, without their places.
-fn layout(past: &Past<'_, impl Rows>, map: Map, from: u64) -> Result<Layout, Damage> {
+pub(crate) fn layout(past: &Past<'_, impl Rows>, map: Map, from: u64) -> Result<Layout, Damage> {
     let floor = map.key(from.saturating_sub(BLOCK_BYTES_MAX.into())).bytes();
     let first = past.last::<ExtentRow>(floor, map.key(from).bytes())?;
     let first = first.map(|one| extent_of(one.key(), one.row));

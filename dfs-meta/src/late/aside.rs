@@ -2,13 +2,13 @@
 //!
 //! A copy shares the extents of the content that the writer saw. Quotas count it, and never refuse it.
 
-use super::{check, plan::numbered};
+use super::{base, plan::numbered};
 use crate::{
     blocks::{commit, extents, inline},
     command::{Delivery, Item},
     namespace::{directory, make, open, setattr},
-    policy::blocks::want,
-    quota::account::Growth,
+    policy::inherit::inherit,
+    quota::account::{Growth, Shift},
     tables::{
         damage::Damage,
         key::{Key, all},
@@ -19,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 use dfs_proto::{
-    attr::{FileKind, SetAttr, SetTime},
+    attr::{SetAttr, SetTime},
     change::{Caller, CommitBytes, FileCommit, Make},
     error::FsError,
     extent::{Extent, INLINE_BYTES_MAX},
@@ -29,8 +29,6 @@ use dfs_proto::{
     time::Timestamp,
 };
 
-/// The extents that one delivery copies. All other commands wait meanwhile.
-const EXTENTS_MAX: u32 = 262_144;
 /// The folders that the alarm remembers.
 const FOLDERS_MAX: usize = 1024;
 
@@ -79,6 +77,11 @@ pub(super) fn store(
         ..txn.row(())?.unwrap_or_default()
     };
     let ids = &mut delivery.ids.iter().cloned().flatten();
+    let (drafts, extents_left) = match txn.is_bounded()? {
+        true => (base::drafts(delivery), extents::AT_ONCE_MAX),
+        false => (Vec::new(), base::EXTENTS_MAX),
+    };
+    let mut drafts = drafts.into_iter();
     let mut maker = Maker {
         txn,
         now,
@@ -86,7 +89,8 @@ pub(super) fn store(
         late,
         ids,
         owner: (home.uid, home.gid),
-        extents_left: EXTENTS_MAX,
+        extents_left,
+        vacated: None,
     };
     let mut folders = Vec::new();
     for folder in &delivery.folders {
@@ -99,7 +103,7 @@ pub(super) fn store(
         folder
             .items
             .iter()
-            .try_for_each(|item| maker.item(inode, item))?;
+            .try_for_each(|item| maker.item(inode, item, drafts.next()))?;
         row.folders.push((inode, folder.summary.clone()));
         folders.push(inode);
     }
@@ -118,6 +122,8 @@ struct Base {
     row: InodeRow,
     inline: Bytes,
     extents: Vec<Extent>,
+    /// The draft that has the extents instead.
+    draft: Option<(InodeId, InodeRow)>,
 }
 
 struct Maker<'a, 'v> {
@@ -128,6 +134,8 @@ struct Maker<'a, 'v> {
     ids: &'a mut dyn Iterator<Item = u64>,
     owner: (u32, u32),
     extents_left: u32,
+    /// The id of a draft, which the next new inode takes.
+    vacated: Option<InodeId>,
 }
 
 impl Maker<'_, '_> {
@@ -137,7 +145,7 @@ impl Maker<'_, '_> {
         what: &Make,
         mode: u16,
     ) -> Result<InodeId, FsError> {
-        let inode = self.ids.next().map(InodeId);
+        let inode = self.vacated.take().or_else(|| self.ids.next().map(InodeId));
         let inode =
             inode.ok_or_else(|| FsError::Invalid("the leader granted too few ids".to_owned()))?;
         let (session, (uid, gid)) = (self.session, self.owner);
@@ -183,7 +191,12 @@ impl Maker<'_, '_> {
         Err(FsError::Exists)
     }
 
-    fn item(&mut self, mut parent: InodeId, item: &Item) -> Result<(), FsError> {
+    fn item(
+        &mut self,
+        mut parent: InodeId,
+        item: &Item,
+        draft: Option<InodeId>,
+    ) -> Result<(), FsError> {
         let Some((name, above)) = item.path.split_last() else {
             return Ok(());
         };
@@ -191,7 +204,7 @@ impl Maker<'_, '_> {
             parent = self.place((parent, name), "", &Make::Directory, 0o700)?;
         }
         let base = match &item.base {
-            Some((stamp, reads)) => self.base(stamp, *reads)?,
+            Some(stamp) => self.base(stamp, draft)?,
             None => None,
         };
         let base = base.filter(|base| {
@@ -204,11 +217,15 @@ impl Maker<'_, '_> {
             true => PARTIAL_SUFFIX,
             false => "",
         };
+        if let Some(draft) = base.as_ref().and_then(|base| base.draft.as_ref()) {
+            base::vacate(self.txn, self.session, draft)?;
+            self.vacated = Some(draft.0);
+        }
         let mut inode = self.place((parent, name), suffix, &item.what, item.mode)?;
         // Without its access list, the mode would give the list's mask to the group.
         let has_acl = item.base.is_some() && base.as_ref().is_none_or(|base| base.row.acls.access);
         if let Some(base) = base {
-            self.fill(inode, base)?;
+            self.fill((parent, inode), base)?;
         }
         for commit in &item.commits {
             if !fits(commit, &commit::row_of(self.txn, inode)?) {
@@ -239,27 +256,32 @@ impl Maker<'_, '_> {
     }
 
     /// Finds the content of a stamp in the present or in a snapshot, if the client may read it.
-    fn base(&mut self, stamp: &Stamp, reads: bool) -> Result<Option<Base>, FsError> {
-        let (read, inode) = (&*self.txn, stamp.inode);
-        for snapshot in check::states(read)? {
+    fn base(
+        &mut self,
+        stamp: &(Stamp, bool),
+        draft: Option<InodeId>,
+    ) -> Result<Option<Base>, FsError> {
+        let (read, inode) = (&*self.txn, stamp.0.inode);
+        let copy = draft.map(|id| read.row::<InodeRow>(id)).transpose()?;
+        let draft = draft.zip(copy.flatten());
+        for state in base::states(read, self.late, stamp)? {
+            let (snapshot, row) = state?;
+            if draft
+                .as_ref()
+                .is_some_and(|(_, draft)| base::is_copy(draft, &row))
+            {
+                let (inline, extents) = Default::default();
+                return Ok(Some(Base {
+                    row,
+                    inline,
+                    extents,
+                    draft,
+                }));
+            }
+            if row.extents > self.extents_left {
+                continue;
+            }
             let past = Past { read, snapshot };
-            let Some(row) = past.row::<InodeRow>(inode)?.filter(|row| !row.is_gone()) else {
-                continue;
-            };
-            let attr = row.attr(inode);
-            let is_squashed = self.late.squash && attr.rights_without_root() & 0o4 == 0;
-            if row.kind != FileKind::File
-                || is_squashed
-                || !check::is_visible(read, self.late, &row)?
-            {
-                return Ok(None);
-            }
-            if !stamp.has_content(&attr)
-                || !reads && row.stored > 0
-                || row.extents > self.extents_left
-            {
-                continue;
-            }
             let inline = past
                 .row::<InlineRow>(inode)?
                 .map(|row| row.0)
@@ -279,24 +301,25 @@ impl Maker<'_, '_> {
                     row,
                     inline,
                     extents,
+                    draft: None,
                 }));
             }
         }
         Ok(None)
     }
 
-    fn fill(&mut self, inode: InodeId, base: Base) -> Result<(), FsError> {
+    fn fill(&mut self, (parent, inode): (InodeId, InodeId), base: Base) -> Result<(), FsError> {
         let txn = &mut *self.txn;
         let mut row = commit::row_of(txn, inode)?;
         inline::set(txn, inode, &mut row, base.inline);
-        for extent in &base.extents {
-            extents::insert(txn, inode, &mut row, *extent)?;
-            row.body = Body::Extents;
+        base::append(txn, (inode, &mut row), &base.extents)?;
+        if let Some((_, draft)) = base.draft {
+            (row.body, row.extents, row.stored) = (draft.body, draft.extents, draft.stored);
+            (row.unsynced, row.policy) = (draft.unsynced, draft.policy);
+            let (above, mut shift) = (directory::directory(txn, parent)?, Shift::default());
+            inherit(txn, &mut shift, (inode, &mut row), &above)?;
+            shift.book(txn, Growth::Counted)?;
         }
-        for block in extents::blocks_of(&base.extents) {
-            want(txn, block, row.policy)?;
-        }
-        row.unsynced = extents::unsynced(txn, &commit::ends_of(&base.extents, &[]))?;
         // Clients take a small file at version 1 for an inline one.
         (row.size, row.data_version) = (base.row.size, 2);
         extents::recount_as(txn, 0, &row, Growth::Counted)?;

@@ -1,9 +1,9 @@
 //! Applies the logged commands of late changes.
 
-use super::{aside, check};
+use super::{aside, base, check};
 use crate::{
     blocks::commit,
-    command::{Grant, LateChange},
+    command::{Act, Grant, LateChange, Outcome},
     namespace::{directory, open, outbox, session},
     operate::{batch, lapse, operate},
     tables::{
@@ -22,6 +22,38 @@ use std::collections::BTreeSet;
 
 /// Applies a command. On an error the caller must discard the transaction.
 pub fn apply(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    session: SessionId,
+    change: &LateChange,
+) -> Result<Outcome, FsError> {
+    let (LateChange::SetAside(delivery), true) = (change, txn.is_bounded()?) else {
+        return at_once(txn, now, session, change).map(|()| Outcome::Done);
+    };
+    let outbox = txn
+        .row::<OutboxRow>(delivery.late.origin)?
+        .unwrap_or_default();
+    let is_due = delivery.numbers.0 > outbox.delivered && session::is_alive(txn, session)?;
+    if is_due && base::prepare(txn, now, session, delivery)? {
+        return Ok(Outcome::Unfinished(Box::new(Act::Late(
+            session,
+            change.clone(),
+        ))));
+    }
+    let outcome = match at_once(txn, now, session, change) {
+        Ok(()) => Outcome::Done,
+        Err(damage @ FsError::Damaged(_)) => return Err(damage),
+        Err(refused) => {
+            txn.forget();
+            Outcome::Refused(refused)
+        }
+    };
+    // This removes the drafts that have not become files.
+    open::close(txn, now, session, &base::drafts(delivery))?;
+    Ok(outcome)
+}
+
+fn at_once(
     txn: &mut Txn<'_>,
     now: Timestamp,
     session: SessionId,

@@ -4,6 +4,7 @@
 //! into files for their writers, and `aside` stores those.
 
 mod aside;
+mod base;
 mod change;
 mod check;
 pub mod plan;

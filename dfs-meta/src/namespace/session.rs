@@ -110,20 +110,19 @@ pub fn reset(
         return Err(FsError::Locked);
     }
     locks::release_all(txn, session)?;
-    for (inode, wish) in held.iter().filter(|(file, _)| !lost.files.contains(file)) {
-        locks::lock(txn, session, *inode, wish)?;
-    }
+    let retained = held.iter().filter(|(file, _)| !lost.files.contains(file));
+    locks::lock_all(txn, session, retained)?;
     replace_ids(txn, session, None)?;
     seal::by_end_of_session(txn, now, session)?;
     let mut last = None;
     txn.each(
         all::written_by(session).prefix(),
-        Direction::Up,
+        Direction::Down,
         |key, _: WritingRow| {
             if let Key::Writing { block, .. } = key {
                 last = Some(AbandonedRow(block));
             }
-            ControlFlow::Continue(())
+            ControlFlow::Break(())
         },
     )?;
     last.inspect(|row| txn.put(session, row));

@@ -1,7 +1,7 @@
 //! Derives each block's required replica count from the policies of its files.
 
 use crate::{
-    blocks::extents::Map,
+    blocks::{extents::Map, uses::USES_MAX},
     tables::{
         damage::Damage,
         key::{Key, all},
@@ -78,7 +78,8 @@ pub fn judge(txn: &mut Txn<'_>, budget: u32) -> Result<u32, Damage> {
         let Some(mut row) = txn.row::<BlockRow>(block)? else {
             continue;
         };
-        let (wants, scanned) = wanted(txn, block, row.wants)?;
+        let limit = txn.is_bounded()?.then_some(USES_MAX);
+        let (wants, scanned) = wanted(txn, block, row.wants, limit)?;
         // An unreferenced block is left unchanged for garbage collection.
         if wants != row.wants && wants != Wants::default() {
             row.wants = wants;
@@ -91,7 +92,12 @@ pub fn judge(txn: &mut Txn<'_>, budget: u32) -> Result<u32, Damage> {
 
 /// Combines the requirements of a block's files, stopping once they reach `known`. Also returns the
 /// number of references scanned.
-fn wanted(read: &impl Rows, block: BlockId, known: Wants) -> Result<(Wants, u32), Damage> {
+fn wanted(
+    read: &impl Rows,
+    block: BlockId,
+    known: Wants,
+    limit: Option<usize>,
+) -> Result<(Wants, u32), Damage> {
     let mut wants = Wants::default();
     let mut scanned = 0;
     let mut last: Option<(InodeId, Option<InodeRow>)> = None;
@@ -109,7 +115,8 @@ fn wanted(read: &impl Rows, block: BlockId, known: Wants) -> Result<(Wants, u32)
         };
         scanned += 1;
         // The policy of a file in a snapshot is unknown, so its blocks keep their copies.
-        if until.is_some() {
+        // So does a block with more references than a command may read.
+        if until.is_some() || limit == Some(scanned as usize) {
             wants = wants.and(known);
             return ControlFlow::Break(());
         }

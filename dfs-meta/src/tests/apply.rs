@@ -70,7 +70,7 @@ fn replies_are_cached_until_acknowledged() {
         assert_eq!(done, Ok(Changed::Done));
     }
     let (index, _) = bench.ask(ticket(1, 1), Change::Sync, Grant::Nothing);
-    assert_eq!(index, 4, "the first time it was applied");
+    assert_eq!(index, 5, "the first time it was applied");
     let _ = bench.ask(ticket(4, 3), Change::Sync, Grant::Nothing);
     let (_, dropped) = bench.ask(ticket(2, 1), Change::Sync, Grant::Nothing);
     assert_eq!(dropped, Err(FsError::AnswerDropped(2)));

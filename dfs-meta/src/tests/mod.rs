@@ -1,6 +1,7 @@
 //! Tests the state machine through its commands, against models and oracles.
 
 mod apply;
+mod bounds;
 mod fragmentation;
 mod hostile;
 mod large_files;

@@ -6,12 +6,12 @@ use crate::{
         allocate, collect_garbage,
         extents::{self, Map},
         seal, space,
-        uses::{Use, replace_old, replace_present, uses},
+        uses::{Use, page, replace_old, replace_present, uses},
     },
     policy::blocks::want,
     tables::{
         damage::Damage,
-        rows::{BlockRow, HistoryRow, InodeRow, UndoRow, Wants},
+        rows::{BlockRow, HistoryRow, InodeRow, UndoRow, UseId, Wants},
         txn::{Rows, Txn},
     },
 };
@@ -24,6 +24,9 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The references that one step of a swap reads: those of two blocks of pages.
+const SWAP_SCANNED_MAX: usize = 32_768;
 
 /// A range that was copied into a new block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -96,7 +99,7 @@ pub fn end(
 }
 
 /// Repoints extents from the moved bytes to block `to`, which must be whole on every replica.
-/// Returns the changed files.
+/// Returns the changed files. A `step` begins at its reference, and also returns that of the next one.
 ///
 /// Sizes and times are unchanged. Data versions advance, because clients cache layouts by them.
 pub fn swap(
@@ -104,7 +107,8 @@ pub fn swap(
     now: Timestamp,
     to: BlockId,
     moves: &[Move],
-) -> Result<Vec<InodeId>, FsError> {
+    step: Option<Option<UseId>>,
+) -> Result<(Vec<InodeId>, Option<UseId>), FsError> {
     let target = txn.row::<BlockRow>(to)?;
     let length = target
         .filter(BlockRow::is_settled)
@@ -126,9 +130,15 @@ pub fn swap(
         .row::<UndoRow>(())?
         .is_some_and(|undo| undo.is_running());
     let history = (!is_undoing).then_some(&history);
-    let mut changed = BTreeSet::new();
-    for (block, moves) in &by_block {
-        for one in uses(txn, *block)? {
+    let (mut changed, mut next, from) = (BTreeSet::new(), None, step.flatten());
+    let mut left = step.map_or(usize::MAX, |_| SWAP_SCANNED_MAX);
+    'blocks: for (block, moves) in by_block.range(from.map_or(BlockId(0), |from| from.block)..) {
+        for one in page(txn, *block, from.filter(|from| from.block == *block), left)? {
+            left -= 1;
+            if step.is_some() && (left == 0 || txn.is_spent()?) {
+                next = Some(one.id());
+                break 'blocks;
+            }
             let parts = moved_parts(to, &one.extent, moves);
             if parts.is_empty() {
                 continue;
@@ -143,7 +153,7 @@ pub fn swap(
     collect_garbage::note_unused(txn, now, by_block.into_keys().collect())?;
     // Bytes that lost their last reference during the copy are garbage in the new block too.
     collect_garbage::note_unused(txn, now, vec![to])?;
-    Ok(changed.into_iter().collect())
+    Ok((changed.into_iter().collect(), next))
 }
 
 /// The moved parts of an extent, each paired with its replacement in the new block.

@@ -2,7 +2,7 @@
 
 use super::policy::{self, Range};
 use crate::{
-    blocks::space,
+    blocks::{space, uses},
     tables::{
         damage::Damage,
         rows::{BlockRow, FragmentedRow, HolesRow, StripeRow},
@@ -41,6 +41,11 @@ pub fn decide(txn: &mut Txn<'_>, now: Timestamp, blocks: &[BlockId]) -> Result<(
         let Some(length) = row.sealed().filter(|_| row.is_settled()) else {
             continue;
         };
+        // Such a block has at most 1 KiB for each reference. Compaction frees it once it is wasteful.
+        if uses::is_crowded(txn, *block)? {
+            txn.delete::<FragmentedRow>(*block);
+            return Ok(());
+        }
         let live = space::live_ranges(txn, *block, &mut scanned)?;
         let has = txn.row::<HolesRow>(*block)?.unwrap_or_default();
         match policy::holes(length, &live, &has.ranges) {

@@ -13,6 +13,8 @@ pub enum Counter {
     Totals,
     /// `C p`: the last log entry that a checkpoint includes.
     Position,
+    /// `C B`: commands are bounded.
+    Bounded,
     /// `C r`: the last recovery of the log from a copy.
     Recovered,
     /// `C i`: the end of the reserved 32-bit inode ids.
@@ -61,6 +63,7 @@ impl Counter {
             Counter::Epochs => b'b',
             Counter::Totals => b't',
             Counter::Position => b'p',
+            Counter::Bounded => b'B',
             Counter::Recovered => b'r',
             Counter::ReservedInodes => b'i',
             Counter::Security => b's',
@@ -90,6 +93,7 @@ impl Counter {
             b'b' => Counter::Epochs,
             b't' => Counter::Totals,
             b'p' => Counter::Position,
+            b'B' => Counter::Bounded,
             b'r' => Counter::Recovered,
             b'i' => Counter::ReservedInodes,
             b's' => Counter::Security,

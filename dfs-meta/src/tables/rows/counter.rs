@@ -102,6 +102,10 @@ pub struct KeyNumberRow {
     pub number: u64,
 }
 
+/// Records that all masters divide large work into steps (N14). Earlier entries replay undivided.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BoundedRow;
+
 macro_rules! counter {
     ($row:ident, $counter:ident, $what:literal) => {
         $crate::tables::row::row!($row, $what, (): () => Key::Counter(Counter::$counter));
@@ -114,6 +118,7 @@ counter!(FilesystemRow, Filesystem, "file system");
 counter!(NumbersRow, Numbers, "numbers");
 counter!(EpochsRow, Epochs, "epochs");
 counter!(ChaptersRow, Chapters, "chapters");
+counter!(BoundedRow, Bounded, "bounded commands");
 counter!(TotalsRow, Totals, "totals");
 counter!(PositionRow, Position, "position");
 counter!(RecoveredRow, Recovered, "recovery");

@@ -12,7 +12,7 @@ use dfs_proto::{
 use serde::{Deserialize, Serialize};
 
 /// An extent's position in a file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ExtentId {
     /// The file.
     pub inode: InodeId,
@@ -62,7 +62,7 @@ row!(ExtentRow, "extent", id: ExtentId => Key::Extent {
 });
 
 /// The key of an extent's reverse row.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UseId {
     /// The block.
     pub block: BlockId,

@@ -10,7 +10,9 @@ use crate::tables::{
     damage::Damage,
     key::{Class, EndingId, Key, KeyRange},
     row::{self, Row},
-    rows::{DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, LinkRow, UseRow},
+    rows::{
+        BoundedRow, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, LinkRow, UseRow,
+    },
     txn::{
         merge,
         overlay::{Overlay, Slot},
@@ -20,6 +22,16 @@ use crate::tables::{
     version::{End, Version, stamped, unstamped},
 };
 use dfs_proto::{attr::Attr, id::InodeId, name::Name, time::Timestamp};
+use std::cell::Cell;
+
+/// The most rows that a command changes (N14). The end of a session with all its locks comes closest.
+const CHANGED_MAX: usize = 65_536;
+
+/// The most rows that a command's scans pass.
+const SCANNED_MAX: usize = 4 * CHANGED_MAX;
+
+/// After this many changed rows, a command leaves all work that can wait to a later one.
+const STEP_ROWS: usize = 4096;
 
 /// A transaction.
 pub struct Txn<'v> {
@@ -33,6 +45,8 @@ pub struct Txn<'v> {
     turnover: (u64, u64),
     /// The first failed read of a write. It fails the whole transaction.
     failure: Option<Damage>,
+    /// The rows that range scans have passed.
+    scanned: Cell<usize>,
 }
 
 impl<'v> Txn<'v> {
@@ -47,12 +61,28 @@ impl<'v> Txn<'v> {
             is_indexed: None,
             turnover: (0, 0),
             failure: None,
+            scanned: Cell::new(0),
         }
     }
 
     /// Sets the time that old versions record as their end.
     pub fn set_time(&mut self, now: Timestamp) {
         self.now = now;
+    }
+
+    /// Whether commands divide large work into steps (N14).
+    pub fn is_bounded(&self) -> Result<bool, Damage> {
+        self.has::<BoundedRow>(())
+    }
+
+    /// Whether the command has done one step's work.
+    pub fn is_spent(&self) -> Result<bool, Damage> {
+        Ok(self.changed() >= STEP_ROWS && self.is_bounded()?)
+    }
+
+    /// The number of changed rows.
+    pub fn changed(&self) -> usize {
+        self.changes.iter().len()
     }
 
     /// Inserts or overwrites a row.
@@ -340,6 +370,11 @@ impl<'v> Txn<'v> {
             index.turnover.1 = index.turnover.1.wrapping_add(self.turnover.1);
             self.put((), &index);
         }
+        let (changed, scanned) = (self.changed(), self.scanned.get());
+        debug_assert!(
+            changed <= CHANGED_MAX && scanned <= SCANNED_MAX || self.is_bounded() != Ok(true),
+            "a command has changed {changed} rows and scanned {scanned}: divide it into steps (N14)"
+        );
         self.failure.map_or(Ok(self.changes), Err)
     }
 }
@@ -375,6 +410,10 @@ impl Read for Txn<'_> {
     ) -> Result<(), Damage> {
         let mut layers = vec![&self.changes];
         layers.extend(self.below.layers());
+        let each = &mut |key: &[u8], value: &[u8]| {
+            self.scanned.set(self.scanned.get() + 1);
+            each(key, value)
+        };
         merge::visit(&layers, self.below.base()?, range, direction, each)
     }
 }

@@ -77,7 +77,7 @@ impl Pair {
             mode: 0o755,
         };
         let now = Timestamp::EPOCH;
-        pair.apply(vec![Command { now, act: format }]);
+        pair.apply([format, Act::Bound].map(|act| Command { now, act }).into());
         pair
     }
 

@@ -165,7 +165,7 @@ impl Historian {
             ReplicaNews::Sealed { length },
         )]));
         for part in moves.chunks(3) {
-            let swapped = self.act(compaction(CompactionStep::Swap(part.to_vec())));
+            let swapped = self.act(compaction(CompactionStep::SwapFrom(part.to_vec(), None)));
             assert!(matches!(swapped, Outcome::Swapped(_)), "{swapped:?}");
         }
         self.act(Act::Punch {
