@@ -8,7 +8,7 @@ pub use crate::{
     blocks::{fragmentation::Move, news::ReplicaNews, seal::Measured},
     cold::ColdChange,
     fsck::Fix,
-    history::HistoryChange,
+    history::{HistoryChange, turns::JobStep},
     identity::TrustChange,
     machines::MachinesChange,
     tables::rows::{PositionRow as Position, UseId, Wants},
@@ -247,6 +247,8 @@ pub enum Act {
     Bound,
     /// Continues a `SealMeasured` at this reference to its block. Returns `Sealed`.
     SealFrom(UseId, Vec<Measured>),
+    /// Advances the undo or clone with this token. Needs `Bound`. Returns `Done`.
+    Job(u64, JobStep),
 }
 
 /// A step on the way of late changes.
@@ -411,6 +413,7 @@ impl Command {
             Act::Dormant(_, dormant) => !dormant,
             Act::Batch(..)
             | Act::Hold(..)
+            | Act::Job(..)
             | Act::OpenSession { .. }
             | Act::OwnSession(..)
             | Act::ShortenLeases(_)

@@ -164,10 +164,14 @@ pub(super) async fn follow(
     request: UndoRequest,
     work: Work,
 ) -> Result<UndoAnswer, Failure> {
-    let mut progress = (
-        false,
-        Progress::begin("searching the snapshots", Unit::Time, None),
-    );
+    let searching = "searching the snapshots";
+    let mut progress = (searching, Progress::begin(searching, Unit::Time, None));
+    let mut show = |label, done, total| {
+        if progress.0 != label {
+            progress = (label, Progress::begin(label, Unit::Items, total));
+        }
+        progress.1.at(done);
+    };
     let mut answered = time::Instant::now();
     loop {
         let (client, asker) = (target.admin.revised(), target.asker(&request.subject));
@@ -183,15 +187,15 @@ pub(super) async fn follow(
         let answer = target.admin.answer(&target.shown, answer);
         match answer.as_ref().map(|answer| &answer.state) {
             Ok(UndoState::Ended(_) | UndoState::Refused(_)) => return answer,
-            Ok(UndoState::Waiting) => answered = time::Instant::now(),
-            Ok(UndoState::Running(report)) => {
-                if !progress.0 {
-                    progress = (
-                        true,
-                        Progress::begin("restoring", Unit::Items, Some(report.names)),
-                    );
+            Ok(UndoState::Waiting) => {
+                if let Ok(names @ 1..) = answer.as_ref().map(|answer| answer.notes.returning.count)
+                {
+                    show("counting names", names, None);
                 }
-                progress.1.at(report.done);
+                answered = time::Instant::now();
+            }
+            Ok(UndoState::Running(report)) => {
+                show("restoring", report.done, Some(report.names));
                 answered = time::Instant::now();
             }
             Err(

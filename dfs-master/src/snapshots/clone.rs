@@ -2,7 +2,7 @@
 
 use super::state::SnapshotState;
 use dfs_meta::{
-    history::pins::PinChange,
+    reader::Reader,
     tables::rows::{Cloning, Job},
 };
 use dfs_proto::{
@@ -12,33 +12,28 @@ use dfs_proto::{
     service::{UndoReport, UndoRequest, UndoScope},
 };
 
-/// Logs the clone, with a snapshot if it copies the present. Returns false if its name is in use.
-pub(super) async fn announce(
-    snapshots: &SnapshotState,
+/// The facts of a clone, or `None` if its name is in use.
+pub(super) fn facts(
+    reader: &Reader,
     request: &UndoRequest,
     to: InodeId,
-) -> Result<bool, FsError> {
-    let (UndoScope::At(time), Some(name)) = (request.scope, request.new_name.clone()) else {
+) -> Result<Option<Cloning>, FsError> {
+    let (UndoScope::At(_), Some(name)) = (request.scope, request.new_name.clone()) else {
         return Err(FsError::Invalid(
             "a clone needs a time and a new name".to_owned(),
         ));
     };
-    match snapshots.reader.lookup(to, &name) {
-        Ok(_) => return Ok(false),
+    match reader.lookup(to, &name) {
+        Ok(_) => return Ok(None),
         Err(FsError::NotFound) => {}
         Err(error) => return Err(error),
     }
-    let clone = Cloning {
+    Ok(Some(Cloning {
         token: request.token,
         from: request.subject.directory,
         name,
         snapshot: None,
-    };
-    let is_present = time >= snapshots.proposer.now();
-    snapshots
-        .change_pins(PinChange::Clone(Some((clone, is_present))))
-        .await?;
-    Ok(true)
+    }))
 }
 
 /// Points a resolved job at the destination.
@@ -49,11 +44,11 @@ pub(super) fn redirect(job: &mut Job, to: InodeId) {
 
 /// Refuses a copy that would exceed a quota of its destination.
 pub(super) fn check_quotas(
-    snapshots: &SnapshotState,
+    reader: &Reader,
     to: InodeId,
     planned: &UndoReport,
 ) -> Result<(), FsError> {
-    for (_, quota) in snapshots.reader.quotas_of(to)? {
+    for (_, quota) in reader.quotas_of(to)? {
         let exceeds = |limit: Option<u64>, used: u64, more| {
             limit.is_some_and(|limit| used.saturating_add(more) > limit)
         };
@@ -74,10 +69,7 @@ pub(super) fn renamed(
     snapshots: &SnapshotState,
     request: &UndoRequest,
 ) -> Result<Vec<(InodeId, Option<Name>)>, FsError> {
-    let clone = snapshots
-        .pins()?
-        .cloning
-        .filter(|clone| clone.token == request.token);
+    let clone = snapshots.pins()?.clone_of(request.token);
     let names = clone
         .into_iter()
         .flat_map(|clone| [clone.name, request.hidden_name()]);

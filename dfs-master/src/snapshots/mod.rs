@@ -1,7 +1,9 @@
 //! Takes, pins, expires and evicts snapshots, runs undo, clone and forget, and schedules off-site backups.
 
+mod claims;
 mod clone;
 mod eviction;
+mod job;
 pub(crate) mod offsite;
 pub(crate) mod pins;
 pub(crate) mod requests;

@@ -6,6 +6,7 @@ use dfs_host::report::{Problem, is_snapshot_time};
 use dfs_meta::{
     command::HistoryChange,
     history::pins::{self, PinChange},
+    reader::Reader,
     tables::{rows::PinsRow, txn::Rows},
 };
 use dfs_proto::{
@@ -43,7 +44,8 @@ impl SnapshotState {
 
     fn raise_format(&self) -> Result<(), FsError> {
         if !self.has_raised_format.load(Ordering::Relaxed) {
-            folder::raise_format(&*self.host.disk).map_err(super::requests::unavailable)?;
+            folder::raise_format(&*self.host.disk)
+                .map_err(|error| FsError::Unavailable(error.to_string()))?;
             self.has_raised_format.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -94,24 +96,33 @@ pub(crate) async fn name(
 
 /// Has the open blocks sealed, which syncs them. Returns the writers of those that stay unsynced.
 async fn sync_blocks(snapshots: &SnapshotState) -> Result<Vec<SessionId>, FsError> {
-    let (reader, mut open) = (&snapshots.reader, Vec::new());
-    while let page = reader.unsettled(*open.last().unwrap_or(&(SessionId(0), BlockId(0))), PAGE)?
-        && !page.is_empty()
-    {
-        open.extend(page);
-    }
+    let list = |reader: &Reader| {
+        let mut open = Vec::new();
+        while let page =
+            reader.unsettled(*open.last().unwrap_or(&(SessionId(0), BlockId(0))), PAGE)?
+            && !page.is_empty()
+        {
+            open.extend(page);
+        }
+        Ok(open)
+    };
+    let mut open = snapshots.scan(list).await?;
     let least = usize::try_from(snapshots.minions.copies(None).least).unwrap_or(usize::MAX);
     let deadline = Instant::now() + SYNC_WAIT;
     loop {
-        let mut waiting = Vec::new();
-        for (session, block) in open {
-            if let Some(row) = reader.block(block)?
-                && row.whole() < least.min(row.replicas.len())
-                && reader.used_until(block)? > row.synced
-            {
-                waiting.push((session, block));
+        let unsynced = move |reader: &Reader| {
+            let mut waiting = Vec::new();
+            for (session, block) in open {
+                if let Some(row) = reader.block(block)?
+                    && row.whole() < least.min(row.replicas.len())
+                    && reader.used_until(block)? > row.synced
+                {
+                    waiting.push((session, block));
+                }
             }
-        }
+            Ok(waiting)
+        };
+        let waiting = snapshots.scan(unsynced).await?;
         if waiting.is_empty() || Instant::now() >= deadline {
             return Ok(waiting.into_iter().map(|(session, _)| session).collect());
         }
@@ -160,7 +171,7 @@ pub(crate) async fn read(
     }
 }
 
-/// Ends the pins of ended sessions and of an ended clone. The caller holds the lock, and no undo runs.
+/// Ends the pins of ended sessions and of a clone that ran alone. The caller holds the lock.
 pub(super) async fn review(snapshots: &SnapshotState) -> Result<(), FsError> {
     let Some(pins) = snapshots.reader.view_tables().row::<PinsRow>(())? else {
         return Ok(());

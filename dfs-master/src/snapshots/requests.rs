@@ -1,5 +1,6 @@
 //! Admin requests that take, list and trim snapshots.
 
+use super::claims::{Claim, Claimed, Purpose};
 use super::state::SnapshotState;
 use dfs_host::{report::Problem, task};
 use dfs_meta::{
@@ -42,6 +43,19 @@ pub(crate) async fn take_snapshot(snapshots: &SnapshotState) -> Result<(), FsErr
 async fn lock(snapshots: &SnapshotState) -> Result<OwnedMutexGuard<()>, FsError> {
     let lock = timeout(LOCK_WAIT, Arc::clone(&snapshots.lock).lock_owned()).await;
     lock.map_err(|_| unavailable("an undo or forget is running; try again when it has ended"))
+}
+
+/// Claims a tree for a forget. A job that reads its past would miss names, or bring forgotten ones back.
+async fn claim(snapshots: &Arc<SnapshotState>, subject: &Subject) -> Result<Claimed, FsError> {
+    super::undo::inherit(snapshots).await?;
+    let claim = Claim::new(Purpose::Forget, subject.clone(), None);
+    let claimed = snapshots
+        .claims
+        .take(&snapshots.reader, claim, LOCK_WAIT)
+        .await?;
+    claimed.ok_or_else(|| {
+        unavailable("an undo, clone or forget is running in this tree; try again when it has ended")
+    })
 }
 
 pub(crate) async fn set_retention(
@@ -90,6 +104,7 @@ pub(crate) async fn forget_subject(
     snapshots: Arc<SnapshotState>,
     subject: Subject,
 ) -> Result<(u64, u64), FsError> {
+    let claimed = claim(&snapshots, &subject).await?;
     let Subject { directory, name } = subject;
     let mut places = Vec::new();
     if let Some(path) = crate::leadership::paths::of_directories(&snapshots, vec![directory])
@@ -105,7 +120,7 @@ pub(crate) async fn forget_subject(
     // The directory may have moved since the caller found it.
     places.retain(|(_, snapshots)| snapshots.end < u32::MAX);
     places.insert(0, (directory, 0..u32::MAX));
-    let forgotten = forget(snapshots, places, name, &Asker::privileged())
+    let forgotten = forget((snapshots, claimed), places, name, &Asker::privileged())
         .await?
         .forgotten;
     Ok((forgotten.files, forgotten.bytes))
@@ -113,7 +128,7 @@ pub(crate) async fn forget_subject(
 
 /// Deletes the versions that [`Search::new`] describes. The work continues if the caller leaves.
 async fn forget(
-    snapshots: Arc<SnapshotState>,
+    (snapshots, claimed): (Arc<SnapshotState>, Claimed),
     places: Vec<(InodeId, Range<u32>)>,
     name: Option<Name>,
     asker: &Asker,
@@ -122,7 +137,7 @@ async fn forget(
     let owner = asker.limited().map(|user| user.uid);
     let is_limited = owner.is_some() || asker.root != InodeId::ROOT;
     let work = task::spawn(async move {
-        let _lock = lock;
+        let _held = (lock, claimed);
         snapshots.sessions.drain_patiently().await?;
         let (row, mut changed) = (snapshots.pins()?, BTreeSet::new());
         let spared = row.of_names().filter(|_| is_limited).collect();
@@ -161,13 +176,14 @@ pub(crate) async fn forget_as(
     below: Vec<Name>,
 ) -> Result<Erased, FsError> {
     let mut places = query::places(&snapshots.reader.view_tables(), &asker, subject.directory)?;
+    let claimed = claim(&snapshots, &subject).await?;
     let mut path: Vec<Name> = subject.name.into_iter().chain(below).collect();
     let name = path.pop();
     if !path.is_empty() {
         let path = [&asker.path[..], &path].concat();
         places = earlier::directories(&snapshots.reader.view_tables(), asker.root, &path)?;
     }
-    forget(snapshots, places, name, &asker).await
+    forget((snapshots, claimed), places, name, &asker).await
 }
 
 /// The alarm for a master whose disk is too full for snapshots.

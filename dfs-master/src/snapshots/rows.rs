@@ -8,6 +8,7 @@ use dfs_meta::{
         retention::{LOW_PERCENT, PAUSE_PERCENT},
         space::SpaceChange,
     },
+    reader::Reader,
     tables::{
         rows::{EraRow, HistoryRow, SnapshotSpaceRow, UndoRow},
         txn::Rows,
@@ -31,6 +32,16 @@ impl SnapshotState {
             view.row(())?.unwrap_or_default(),
             view.row(())?.unwrap_or_default(),
         ))
+    }
+
+    /// Reads the tables on another thread.
+    pub(super) async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Reader) -> Result<T, FsError> + Send + 'static,
+    ) -> Result<T, FsError> {
+        let reader = self.reader.clone();
+        let done = dfs_host::threads::blocking(move || work(&reader)).await;
+        done.map_err(|error| FsError::Unavailable(error.to_string()))?
     }
 
     /// The latest undo.

@@ -1,5 +1,6 @@
-//! The lock that serializes undo, forget and expiry, and the results of recent undos.
+//! The claims of undos, clones and forgets, the lock of expiry, and the results of recent undos.
 
+use super::claims::Claims;
 use crate::{
     leadership::{Leadership, derefs_to_leadership},
     minions::Minions,
@@ -24,8 +25,11 @@ pub struct SnapshotState {
     pub(crate) minions: Arc<Minions>,
     pub(crate) space: Arc<SpaceState>,
     pub(crate) repair: Arc<Repair>,
-    /// Held by an undo from before its plan, by a forget, and by expiry (H5).
+    /// Held by an undo that runs alone, by a forget, and by expiry (H5).
     pub lock: Arc<tokio::sync::Mutex<()>>,
+    pub(super) claims: Claims,
+    /// Set once the jobs of earlier leaders have their claims.
+    pub(super) inherited: tokio::sync::OnceCell<()>,
     /// The tokens and results of the latest requests, newest first.
     pub results: Mutex<VecDeque<(u64, Result<UndoAnswer, FsError>)>>,
     /// The size of the old contents at the last survey, and their evictable part.
@@ -49,6 +53,8 @@ impl SnapshotState {
             space: Arc::clone(&repair.space),
             repair: Arc::clone(repair),
             lock: Arc::default(),
+            claims: Claims::default(),
+            inherited: Default::default(),
             results: Mutex::default(),
             surveyed: Mutex::default(),
             named_bytes: Mutex::default(),

@@ -62,7 +62,7 @@ pub enum HistoryChange {
 /// Applies a change.
 pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Result<(), FsError> {
     let mut history = txn.row::<HistoryRow>(())?.unwrap_or_default();
-    let running = txn.row::<UndoRow>(())?.filter(UndoRow::is_running);
+    let running = job::alone(txn)?;
     match (change, running) {
         (HistoryChange::Snapshot, _) => take(txn, now, false)?,
         (HistoryChange::Space(change), _) => space::apply(txn, now, change)?,
@@ -72,21 +72,22 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
             history.retention = *retention;
             txn.put((), &history);
         }
-        (HistoryChange::Restore(from, names), Some(mut undo)) if undo.report.done == *from => {
-            restore::step(txn, now, &mut undo, names)?;
-            txn.put((), &undo);
+        (HistoryChange::Restore(from, names), Some(mut one)) if one.undo.report.done == *from => {
+            restore::step(txn, now, &mut one, names)?;
+            job::store_alone(txn, &one)?;
         }
-        (HistoryChange::FailUndo(why), Some(mut undo)) => {
-            restore::drop_partial(txn, now, &mut undo)?;
-            job::fail(txn, undo, why)?;
+        (HistoryChange::FailUndo(why), Some(mut one)) => {
+            restore::drop_partial(txn, now, &mut one)?;
+            job::store_alone(txn, &one)?;
+            job::fail(txn, one.undo, why)?;
         }
-        (HistoryChange::EndJob(notes), Some(mut undo)) => {
-            restore::name_clone(txn, now, &mut undo)?;
-            job::end(txn, undo, notes)?;
+        (HistoryChange::EndJob(notes), Some(mut one)) => {
+            restore::name_clone(txn, now, &mut one.undo)?;
+            job::end(txn, one.undo, notes)?;
         }
-        (HistoryChange::DropPartial, Some(mut undo)) => {
-            restore::drop_partial(txn, now, &mut undo)?;
-            txn.put((), &undo);
+        (HistoryChange::DropPartial, Some(mut one)) => {
+            restore::drop_partial(txn, now, &mut one)?;
+            job::store_alone(txn, &one)?;
         }
         (
             HistoryChange::Restore(..)
@@ -95,7 +96,7 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
             | HistoryChange::DropPartial,
             _,
         ) => {}
-        // The plan of an undo depends on the retained snapshots and their versions (H5).
+        // An undo that runs alone has no pins (H5).
         (_, Some(_)) => {
             let why = "an undo is running; try again when it has ended";
             return Err(FsError::Unavailable(why.to_owned()));

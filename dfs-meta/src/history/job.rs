@@ -4,7 +4,7 @@ use super::{pins, query, tree};
 use crate::tables::{
     damage::Damage,
     past::Past,
-    rows::{Aim, DirentRow, HistoryRow, InodeRow, Job, JobsRow, UndoRow, UndoneRow},
+    rows::{Aim, DirentRow, HistoryRow, InodeRow, Job, JobsRow, Running, UndoRow, UndoneRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{
@@ -16,6 +16,9 @@ use dfs_proto::{
 
 /// Maximum reports of earlier undos.
 const UNDONE_MAX: usize = 16;
+
+/// The same once jobs take turns. All of them may end in one entry.
+const UNDONE_TOGETHER_MAX: usize = 64;
 
 /// The most undos that can be continued.
 const UNFINISHED_MAX: usize = 16;
@@ -101,7 +104,12 @@ fn is_superseded(read: &impl Rows, job: &Job) -> Result<bool, Damage> {
 pub(super) fn begin(txn: &mut Txn<'_>, job: &Job, planned: &UndoReport) -> Result<(), Damage> {
     if let Some(earlier) = txn.row::<UndoRow>(())? {
         let mut reports = txn.row::<UndoneRow>(())?.unwrap_or_default().reports;
-        reports.truncate(UNDONE_MAX - 1);
+        let most = if txn.is_bounded()? {
+            UNDONE_TOGETHER_MAX
+        } else {
+            UNDONE_MAX
+        };
+        reports.truncate(most - 1);
         reports.insert(0, (earlier.request.token, earlier.report));
         txn.put((), &UndoneRow { reports });
     }
@@ -116,6 +124,12 @@ pub(super) fn begin(txn: &mut Txn<'_>, job: &Job, planned: &UndoReport) -> Resul
             ..JobsRow::default()
         },
     );
+    txn.put((), &progress(job, planned));
+    Ok(())
+}
+
+/// The progress of a job at its beginning.
+pub(super) fn progress(job: &Job, planned: &UndoReport) -> UndoRow {
     let report = UndoReport {
         names: planned.names.max(1),
         removed: planned.removed,
@@ -124,15 +138,34 @@ pub(super) fn begin(txn: &mut Txn<'_>, job: &Job, planned: &UndoReport) -> Resul
     };
     let mut request = job.request.clone();
     request.user = job.asker.limited().map(|user| user.uid);
-    txn.put(
-        (),
-        &UndoRow {
-            request,
-            unused: (0, Vec::new()),
-            resume: None,
-            report,
-        },
-    );
+    UndoRow {
+        request,
+        unused: (0, Vec::new()),
+        resume: None,
+        report,
+    }
+}
+
+/// The undo that runs alone, as all do until the masters have format level 8.
+pub fn alone(read: &impl Rows) -> Result<Option<Running>, Damage> {
+    let Some(undo) = read.row::<UndoRow>(())?.filter(UndoRow::is_running) else {
+        return Ok(None);
+    };
+    let JobsRow {
+        latest: job,
+        partial,
+        ..
+    } = read.row(())?.unwrap_or_default();
+    Ok(Some(Running { undo, job, partial }))
+}
+
+/// Stores the progress of that undo.
+pub(super) fn store_alone(txn: &mut Txn<'_>, running: &Running) -> Result<(), Damage> {
+    let mut jobs = txn.row::<JobsRow>(())?.unwrap_or_default();
+    if std::mem::replace(&mut jobs.partial, running.partial) != running.partial {
+        txn.put((), &jobs);
+    }
+    txn.put((), &running.undo);
     Ok(())
 }
 
@@ -157,10 +190,7 @@ pub(super) fn end(txn: &mut Txn<'_>, mut undo: UndoRow, notes: &UndoNotes) -> Re
 pub(super) fn fail(txn: &mut Txn<'_>, mut undo: UndoRow, why: &str) -> Result<(), Damage> {
     undo.report.failure = Some(why.to_owned());
     txn.put((), &undo);
-    if pins::row(txn)?
-        .cloning
-        .is_some_and(|clone| clone.token == undo.request.token)
-    {
+    if pins::row(txn)?.clone_of(undo.request.token).is_some() {
         return Ok(());
     }
     let mut jobs = txn.row::<JobsRow>(())?.unwrap_or_default();

@@ -15,6 +15,7 @@ mod oracle;
 pub mod pins;
 pub mod plan;
 pub mod query;
+pub mod reach;
 pub mod read;
 mod restore;
 pub mod retention;
@@ -22,6 +23,7 @@ mod sight;
 pub mod space;
 mod take;
 mod tree;
+pub mod turns;
 
 pub use change::{HistoryChange, apply};
 pub use oracle::{audit, violations};

@@ -12,7 +12,7 @@ use crate::{
     tables::{
         key::{Key, all},
         past::Past,
-        rows::{Body, ExtentRow, InlineRow, InodeRow, JobsRow, UndoRow, XattrRow},
+        rows::{Body, ExtentRow, InlineRow, InodeRow, Running, UndoRow, XattrRow},
         txn::{Rows, Txn},
         version::End,
     },
@@ -64,12 +64,11 @@ pub fn partial_name(inode: InodeId) -> Name {
 pub(super) fn step(
     txn: &mut Txn<'_>,
     now: Timestamp,
-    undo: &mut UndoRow,
+    Running { undo, job, partial }: &mut Running,
     names: &[Restore],
 ) -> Result<(), FsError> {
-    let mut jobs = txn.row::<JobsRow>(())?.unwrap_or_default();
-    let user = jobs.latest.as_ref().and_then(|job| job.asker.limited());
-    let (mut rows, mut partial) = (0, jobs.partial);
+    let user = job.as_ref().and_then(|job| job.asker.limited());
+    let mut rows = 0;
     for one in names {
         let is_begun = undo.resume.is_some();
         if one
@@ -85,18 +84,15 @@ pub(super) fn step(
         } else {
             undo.report.skipped += 1;
         }
-        partial = undo.resume.map(|_| (one.parent, one.inode));
+        *partial = undo.resume.map(|_| (one.parent, one.inode));
         undo.report.done += u64::from(partial.is_none());
         if partial.is_some() || rows >= ROWS_MAX {
             break;
         }
     }
-    if jobs.latest.is_some() {
+    if job.is_some() {
         // The tree may have changed since its names were counted.
         undo.report.names = undo.report.names.max(undo.report.done + 1);
-    }
-    if std::mem::replace(&mut jobs.partial, partial) != partial {
-        txn.put((), &jobs);
     }
     Ok(())
 }
@@ -105,13 +101,11 @@ pub(super) fn step(
 pub(super) fn drop_partial(
     txn: &mut Txn<'_>,
     now: Timestamp,
-    undo: &mut UndoRow,
+    running: &mut Running,
 ) -> Result<(), FsError> {
-    undo.resume = None;
-    let mut jobs = txn.row::<JobsRow>(())?.unwrap_or_default();
-    if let Some((parent, inode)) = jobs.partial.take() {
+    running.undo.resume = None;
+    if let Some((parent, inode)) = running.partial.take() {
         remove_own(txn, now, parent, &partial_name(inode), inode)?;
-        txn.put((), &jobs);
     }
     Ok(())
 }
@@ -150,8 +144,8 @@ pub(super) fn name_clone(
     now: Timestamp,
     undo: &mut UndoRow,
 ) -> Result<(), FsError> {
-    let (request, clone) = (&undo.request, pins::row(txn)?.cloning);
-    let clone = clone.filter(|clone| clone.token == request.token);
+    let request = &undo.request;
+    let clone = pins::row(txn)?.clone_of(request.token);
     let (parent, Some((clone, hidden))) = (
         request.subject.directory,
         clone.zip(request.new_name.as_ref()),

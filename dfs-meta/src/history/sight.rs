@@ -94,6 +94,15 @@ impl Sight {
         })
     }
 
+    /// Hides the snapshots after those of a job's pin, because they may expire under the job (H5).
+    pub(super) fn pinned_by(mut self, read: &impl Rows, token: u64) -> Result<Sight, Damage> {
+        let pin = super::pins::row(read)?.jobs.remove(&token);
+        if let Some(newest) = pin.and_then(|mut pin| pin.snapshots.pop()) {
+            self.history.snapshots.retain(|one| one.number <= newest);
+        }
+        Ok(self)
+    }
+
     /// Records the inodes for [`Sight::consulted`]. Unless it `knows_groups`, the user may have any.
     pub(super) fn recording(self, knows_groups: bool) -> Sight {
         let consulted = Some(RefCell::default());

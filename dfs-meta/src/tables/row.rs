@@ -20,6 +20,11 @@ pub trait Row: Serialize + DeserializeOwned {
     /// Builds the row's key.
     fn key<'a>(id: Self::Id<'a>) -> Key<'a>;
 
+    /// The version of this row's encoding. It is older while older masters must write the same bytes.
+    fn version(&self) -> u8 {
+        Self::VERSION
+    }
+
     /// Decodes a row whose `version` is older than [`Row::VERSION`].
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
         let _ = (version, bytes);
@@ -45,7 +50,7 @@ pub(super) use row;
 /// Appends the bytes of a row to `into`.
 pub fn encode<R: Row>(row: &R, into: Vec<u8>) -> Vec<u8> {
     let mut into = into;
-    into.push(R::VERSION);
+    into.push(row.version());
     postcard::to_extend(row, into).expect("encoding a row into memory cannot fail")
 }
 

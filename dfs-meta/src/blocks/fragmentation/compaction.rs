@@ -11,7 +11,7 @@ use crate::{
     policy::blocks::want,
     tables::{
         damage::Damage,
-        rows::{BlockRow, HistoryRow, InodeRow, UndoRow, UseId, Wants},
+        rows::{BlockRow, HistoryRow, InodeRow, RunningRow, UndoRow, UseId, Wants},
         txn::{Rows, Txn},
     },
 };
@@ -128,7 +128,10 @@ pub fn swap(
     // An undo resumes a large file after an extent's offset, which a join could pass over.
     let is_undoing = txn
         .row::<UndoRow>(())?
-        .is_some_and(|undo| undo.is_running());
+        .is_some_and(|undo| undo.is_running())
+        || txn
+            .row::<RunningRow>(())?
+            .is_some_and(|all| all.0.values().any(|one| one.partial.is_some()));
     let history = (!is_undoing).then_some(&history);
     let (mut changed, mut next, from) = (BTreeSet::new(), None, step.flatten());
     let mut left = step.map_or(usize::MAX, |_| SWAP_SCANNED_MAX);

@@ -11,7 +11,7 @@ use crate::{
         damage::Damage,
         key::Key,
         past::Past,
-        rows::{Aim, Cause, DirentRow, InodeRow},
+        rows::{Aim, Cause, DirentRow, InodeRow, Snapshot},
         txn::Rows,
         version::{End, unstamped},
     },
@@ -58,9 +58,7 @@ pub fn aim<V: Rows>(
     request: &UndoRequest,
 ) -> Result<Aimed, FsError> {
     let directory = request.subject.directory;
-    let is_clone = pins::row(&view())?
-        .cloning
-        .is_some_and(|clone| clone.token == request.token);
+    let is_clone = pins::row(&view())?.clone_of(request.token).is_some();
     let places = query::places(&view(), asker, directory)?;
     let sight = Sight::new(&view(), asker)?;
     // The plan checks the destination of a clone.
@@ -72,9 +70,16 @@ pub fn aim<V: Rows>(
             return Err(FsError::Denied(why.to_owned()));
         }
     }
-    let search = Search { view, sight };
+    // The permissions of a copy depend on the latest states, so only its choice is limited.
+    let pinned = Sight::new(&view(), asker)?.pinned_by(&view(), request.token)?;
+    if let (Some(name), UndoScope::At(time)) = (&request.subject.name, request.scope) {
+        return Ok(Search { view, sight }.at(&pinned.history.snapshots, (&places, name), time)?);
+    }
+    let search = Search {
+        view,
+        sight: pinned,
+    };
     Ok(match (&request.subject.name, request.scope) {
-        (Some(name), UndoScope::At(time)) => search.at(&places, name, time)?,
         (Some(name), scope) => search.named(&places, name, scope)?,
         (None, UndoScope::Latest) => search.last_command(directory)?,
         (None, UndoScope::Since(_)) => Ok((Aim::Since, None)),
@@ -104,8 +109,12 @@ fn program(removal: &Removal) -> Option<String> {
 }
 
 impl<V: Rows, F: Fn() -> V> Search<'_, F> {
-    fn at(&self, places: &Places, name: &Name, time: Timestamp) -> Result<Aimed, Damage> {
-        let snapshots = &self.sight.history.snapshots;
+    fn at(
+        &self,
+        snapshots: &[Snapshot],
+        (places, name): (&Places, &Name),
+        time: Timestamp,
+    ) -> Result<Aimed, Damage> {
         let Some(found) = snapshots.iter().rfind(|one| one.time <= time) else {
             let oldest = snapshots.first().map_or(time, |one| one.time);
             return Ok(Err(UndoRefusal::NoSnapshot(oldest)));

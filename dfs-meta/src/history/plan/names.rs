@@ -28,6 +28,9 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, ops::Range};
 
+/// The steps for which a plan holds one view of the tables.
+const STEPS_MAX: usize = 512;
+
 /// The most paths in each list of the notes.
 const PATHS_MAX: usize = 10;
 /// The most bytes of the paths that a dry run lists.
@@ -101,9 +104,13 @@ impl Plan {
     /// Starts a plan, which `completes` an earlier attempt or not. Its ids serve only for counting.
     pub fn new(read: &impl Rows, job: &Job, completes: bool) -> Result<Plan, Damage> {
         let request = &job.request;
+        let sight = Sight::new(read, &job.asker)?;
         Ok(Plan {
             job: job.clone(),
-            sight: Sight::new(read, &job.asker)?,
+            sight: match request.scope {
+                UndoScope::At(_) => sight,
+                UndoScope::Latest | UndoScope::Since(_) => sight.pinned_by(read, request.token)?,
+            },
             walk: Walk::at(request.new_name.as_ref().or(request.subject.name.as_ref())),
             has_begun: false,
             command: match job.aim {
@@ -121,13 +128,29 @@ impl Plan {
         })
     }
 
-    /// Runs to the end without restoring. A dry run lists the paths.
-    pub fn count<V: Rows>(mut self, view: &impl Fn() -> V, is_dry: bool) -> Result<Plan, Damage> {
-        self.room = if is_dry { DRY_BYTES_MAX } else { 0 };
-        while !self.is_done() {
-            self.step(&view())?;
+    /// Makes the notes list the paths, for a dry run.
+    pub fn list_paths(&mut self) {
+        self.room = DRY_BYTES_MAX;
+    }
+
+    /// Takes a bounded number of steps, until `names` has `limit` entries or the ids are used up.
+    pub fn advance(
+        &mut self,
+        read: &impl Rows,
+        names: &mut Vec<Restore>,
+        limit: usize,
+    ) -> Result<(), Damage> {
+        if self.is_copy() {
+            // A copy pins one snapshot. The others, which have the latest permissions, come and go.
+            self.sight = Sight::new(read, &self.job.asker)?;
         }
-        Ok(self)
+        for _ in 0..STEPS_MAX {
+            if names.len() >= limit || self.is_done() || self.ids.is_empty() {
+                break;
+            }
+            names.extend(self.step(read)?);
+        }
+        Ok(())
     }
 
     /// Whether all names are planned.
@@ -194,9 +217,7 @@ impl Plan {
         let remover = ends.first().and_then(Removal::remover);
         self.command = remover.map(|remover| (Cause::Command(remover.command), 0));
         let mut home = present(read, top, None)?;
-        let clone = pins::row(read)?
-            .cloning
-            .filter(|clone| clone.token == request.token);
+        let clone = pins::row(read)?.clone_of(request.token);
         home.heir = clone.map(|clone| clone.from).or(home.heir);
         let name = request.new_name.as_ref().unwrap_or(old);
         self.restore(

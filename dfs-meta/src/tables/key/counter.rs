@@ -33,6 +33,8 @@ pub enum Counter {
     Undo,
     /// The aims of the latest and of unfinished undos.
     Jobs,
+    /// `C J`: the undos and clones that take turns.
+    Running,
     /// `C o`: the space of old contents.
     SnapshotSpace,
     /// The progress of a renewal of the authority in a group.
@@ -73,6 +75,7 @@ impl Counter {
             Counter::History => b'h',
             Counter::Undo => b'u',
             Counter::Jobs => b'j',
+            Counter::Running => b'J',
             Counter::SnapshotSpace => b'o',
             Counter::Renewal => b'w',
             Counter::Undone => b'd',
@@ -108,6 +111,7 @@ impl Counter {
             b'h' => Counter::History,
             b'u' => Counter::Undo,
             b'j' => Counter::Jobs,
+            b'J' => Counter::Running,
             b'o' => Counter::SnapshotSpace,
             b'v' => Counter::Upkeep,
             b'q' => Counter::Pins,

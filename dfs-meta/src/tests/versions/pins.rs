@@ -199,13 +199,12 @@ fn undone(bench: &Script, asker: &Asker, top: &str, time: Timestamp) -> Vec<Stri
         aim,
         program,
     };
-    let paths = Plan::new(&view(), &job, false)
-        .unwrap()
-        .count(&view, true)
-        .unwrap()
-        .notes()
-        .returning
-        .paths;
+    let mut plan = Plan::new(&view(), &job, false).unwrap();
+    plan.list_paths();
+    while !plan.is_done() {
+        plan.step(&view()).unwrap();
+    }
+    let paths = plan.notes().returning.paths;
     let files = paths
         .iter()
         .map(|path| String::from_utf8_lossy(path))

@@ -5,16 +5,17 @@ mod pins;
 mod space;
 
 pub use job::{Aim, Cause, Job, JobsRow};
-pub use pins::{Cloning, Named, PinsRow};
+pub use pins::{Cloning, JobPin, Named, PinsRow};
 pub use space::SnapshotSpaceRow;
 
 use crate::tables::key::{Counter, Key};
 use dfs_proto::{
+    id::InodeId,
     service::{Retention, UndoReport, UndoRequest},
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
 /// The time since the last snapshot. Every change reads this row, so it is small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -58,7 +59,7 @@ impl HistoryRow {
     }
 }
 
-/// The latest undo. While it runs, no snapshot expires.
+/// The progress of an undo. As a row, the last one that has ended, or one that runs alone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UndoRow {
     /// The request.
@@ -81,6 +82,23 @@ impl UndoRow {
 super::counter::counter!(EraRow, Era, "era");
 super::counter::counter!(HistoryRow, History, "history");
 super::counter::counter!(UndoRow, Undo, "undo");
+
+/// An undo or clone in progress.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Running {
+    /// Its progress.
+    pub undo: UndoRow,
+    /// Its aim, unless commit 4455e92 has begun it.
+    pub job: Option<Job>,
+    /// The directory and inode of a large file that is half restored.
+    pub partial: Option<(InodeId, InodeId)>,
+}
+
+/// The jobs that take turns, by their tokens. The row needs format level 8.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RunningRow(pub BTreeMap<u64, Running>);
+
+super::counter::counter!(RunningRow, Running, "running jobs");
 
 /// The undos before the latest, for callers that repeat their request to another leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

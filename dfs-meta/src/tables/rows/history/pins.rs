@@ -1,6 +1,7 @@
 //! The singleton row `C q`: the snapshots that names, readers, a clone and a backup retain.
 
 use crate::tables::key::{Counter, Key};
+use crate::tables::row::{Row, with_end};
 use dfs_proto::{
     id::{InodeId, SessionId},
     name::Name,
@@ -34,6 +35,15 @@ pub struct Cloning {
     pub snapshot: Option<u32>,
 }
 
+/// The pin of an undo or clone.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct JobPin {
+    /// The snapshots that it reads, in ascending order.
+    pub snapshots: Vec<u32>,
+    /// The facts of a clone.
+    pub cloning: Option<Cloning>,
+}
+
 /// The pins. The row needs format level 6.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PinsRow {
@@ -41,13 +51,28 @@ pub struct PinsRow {
     pub named: Vec<Named>,
     /// The snapshots that each session reads.
     pub readers: BTreeMap<SessionId, Vec<u32>>,
-    /// The clone in progress.
+    /// The clone that runs alone.
     pub cloning: Option<Cloning>,
     /// The off-site backups.
     pub offsite: Option<Offsite>,
+    /// The jobs that take turns, by their tokens. Without any, the row has version 1.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub jobs: BTreeMap<u64, JobPin>,
 }
 
 impl PinsRow {
+    fn clones(&self) -> impl Iterator<Item = &Cloning> {
+        self.jobs
+            .values()
+            .flat_map(|pin| &pin.cloning)
+            .chain(&self.cloning)
+    }
+
+    /// The facts of the job with this token, if it is a clone.
+    pub fn clone_of(&self, token: u64) -> Option<Cloning> {
+        self.clones().find(|clone| clone.token == token).cloned()
+    }
+
     /// The named snapshots, in ascending order.
     pub fn of_names(&self) -> impl Iterator<Item = u32> {
         self.named.iter().map(|one| one.snapshot)
@@ -56,14 +81,15 @@ impl PinsRow {
     /// The snapshots of a running clone and a running backup.
     pub fn of_copies(&self) -> impl Iterator<Item = u32> {
         let run = self.offsite.iter().flat_map(|offsite| &offsite.run);
-        let clone = self.cloning.iter().flat_map(|clone| clone.snapshot);
+        let clone = self.clones().flat_map(|clone| clone.snapshot);
         run.map(|run| run.snapshot).chain(clone)
     }
 
     /// The snapshots that are being read or copied.
     pub fn in_use(&self) -> impl Iterator<Item = u32> {
         let read = self.readers.values().flatten().copied();
-        read.chain(self.of_copies())
+        let restored = self.jobs.values().flat_map(|pin| &pin.snapshots);
+        read.chain(self.of_copies()).chain(restored.copied())
     }
 
     /// The newest snapshot that includes the files under `--snapshots none`.
@@ -72,7 +98,23 @@ impl PinsRow {
     }
 }
 
-super::super::counter::counter!(PinsRow, Pins, "pins");
+impl Row for PinsRow {
+    type Id<'a> = ();
+    const VERSION: u8 = 2;
+    const WHAT: &'static str = "pins";
+
+    fn key<'a>((): Self::Id<'a>) -> Key<'a> {
+        Key::Counter(Counter::Pins)
+    }
+
+    fn version(&self) -> u8 {
+        1 + u8::from(!self.jobs.is_empty())
+    }
+
+    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
+        with_end(bytes, &[0]).filter(|_| version == 1)
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -82,6 +124,7 @@ mod tests {
     fn golden() {
         let (name, at) = (Name::new(b"a").unwrap(), Timestamp::EPOCH);
         let row = PinsRow {
+            jobs: BTreeMap::new(),
             named: vec![Named {
                 name,
                 snapshot: 4,

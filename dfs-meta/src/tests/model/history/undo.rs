@@ -5,8 +5,11 @@ use super::{
     copy::{Copy, Seen, subtree},
 };
 use crate::{
-    command::{Act, Grant, HistoryChange, Outcome},
-    history::plan::{Plan, aim},
+    command::{Act, Grant, JobStep, Outcome},
+    history::{
+        plan::{Plan, aim},
+        turns::running,
+    },
     tables::{
         rows::{Job, UndoRow},
         txn::Rows,
@@ -118,21 +121,33 @@ impl Historian {
     /// Runs an undo in short steps. Sometimes it plans anew, as a new leader would.
     pub(super) fn carry_out(&mut self, driver: &mut Driver, job: &Job) -> UndoReport {
         let reader = self.pair.reader();
-        self.change(HistoryChange::BeginJob(Box::new((
-            job.clone(),
-            UndoReport::default(),
-        ))));
+        let (token, is_alone) = (job.request.token, driver.one_in(3));
+        let log = |historian: &mut Historian, step: JobStep| match is_alone {
+            true => step
+                .alone()
+                .map_or(Outcome::Done, |change| historian.act(Act::History(change))),
+            false => historian.act(Act::Job(token, step)),
+        };
+        let (scope, cloning, is_present) = (job.request.scope, None, false);
+        log(
+            self,
+            JobStep::Pin {
+                scope,
+                cloning,
+                is_present,
+            },
+        );
+        let begin = JobStep::Begin(Box::new((job.clone(), UndoReport::default())));
+        assert_eq!(log(self, begin), Outcome::Done);
         let row = || {
-            reader
-                .view_tables()
-                .row::<UndoRow>(())
-                .expect("reads")
-                .expect("it has begun")
+            let read = reader.view_tables();
+            let running = running(&read, token).unwrap().map(|one| one.undo);
+            running.or(read.row::<UndoRow>(()).unwrap()).unwrap()
         };
         let (mut work, mut completes) = (None, false);
         while row().is_running() {
             let (mut plan, mut names) = work.take().unwrap_or_else(|| {
-                self.change(HistoryChange::DropPartial);
+                log(self, JobStep::DropPartial);
                 let mut plan = Plan::new(&reader.view_tables(), job, completes).expect("reads");
                 (plan.ids, completes) = (self.id + 1..self.id + 100_000, true);
                 self.id = plan.ids.end;
@@ -144,15 +159,15 @@ impl Historian {
             }
             let done = row().report.done;
             let change = match names.is_empty() {
-                true => HistoryChange::EndJob(Box::new(plan.notes())),
-                false => HistoryChange::Restore(done, names.clone()),
+                true => JobStep::End(Box::new(plan.notes())),
+                false => JobStep::Restore(done, names.clone()),
             };
-            match self.act(Act::History(change)) {
+            match log(self, change) {
                 // The main model sets quotas on the root, and a copy stops at them.
                 Outcome::Refused(
                     error @ (FsError::QuotaOfBytes { .. } | FsError::QuotaOfInodes { .. }),
                 ) if job.request.new_name.is_some() => {
-                    self.change(HistoryChange::FailUndo(error.to_string()));
+                    log(self, JobStep::Fail(error.to_string()));
                 }
                 outcome => assert_eq!(outcome, Outcome::Done),
             }
