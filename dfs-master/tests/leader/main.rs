@@ -6,3 +6,4 @@ mod dead_minions;
 mod expiry;
 mod kit;
 mod service;
+mod turns;

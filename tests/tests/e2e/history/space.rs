@@ -24,3 +24,59 @@ fn forget_frees_removed_and_overwritten_bytes_and_spares_the_rest() {
     );
     cluster.end();
 }
+
+#[test]
+fn a_fragmented_file_that_shrinks_in_steps_and_grows_again_has_zeros_and_its_past() {
+    let cluster = Cluster::without_snapshots();
+    run(
+        &cluster,
+        r#"scatter() { perl -e 'open F, ">", shift; sysseek F, $_ * 8192, 0 and syswrite F, $_ for 1..4000' $1; }
+        scatter image; scatter $top/whole; cp $top/whole $top/cut; sync image; dfs snapshot create before
+        for size in 10000000 40000000; do truncate -s $size image $top/cut; done
+        cmp image $top/cut; cmp .snapshot/before/image $top/whole; dfs check"#,
+    );
+    cluster.end();
+}
+
+mod as_root {
+    use super::{super::holds, *};
+    use dfs_host::report::kind;
+    use dfs_tests::{cluster::Shape, logs};
+
+    #[test]
+    fn a_master_that_files_have_filled_warns_and_is_writable_after_rm_and_forget() {
+        let mut cluster = Cluster::of(Shape {
+            master: vec!["--reserve=64MiB".into(), "--log-segment=2MiB".into()],
+            master_disk: Some(160),
+            ..Shape::default()
+        });
+        cluster.announce(logs::DISK_FULL);
+        run(
+            &cluster,
+            "mkdir -p tree/0; head -c 1M /dev/urandom | split -b 4096 - tree/0/",
+        );
+        let has_alarm = |kind: &str| holds(&cluster, &format!("says {kind} dfs status --json"));
+        let (mut copies, mut has_warned) = (0, false);
+        wait::until(PATIENCE, "the master is full", || {
+            copies += 1;
+            has_warned |= has_alarm(kind::MASTER_FILLING);
+            // The check writes a checkpoint, so the tables' file follows each clone.
+            !holds(
+                &cluster,
+                &format!(
+                    "dfs clone tree/0 tree/{copies}; dfs check --quick; mkdir tree/{copies}.d"
+                ),
+            )
+        });
+        assert!(has_warned && has_alarm(kind::READ_ONLY));
+        run(&cluster, "rm -r tree; dfs forget tree");
+        wait::until(PATIENCE, "no alarm remains", || {
+            cluster.status().alarms.is_empty()
+        });
+        run(
+            &cluster,
+            "echo new > new; sync new; [ $(stat -f -c %d .) -gt 1000 ]",
+        );
+        cluster.end();
+    }
+}

@@ -1,0 +1,132 @@
+//! Tests that a clone delays no work on other trees, and continues under the next leader (H5).
+
+use crate::kit::{MIB, SOON, World, change, make, name, open, service_of};
+use dfs_host::disk::SimulatedDisk;
+use dfs_master::service::{AdminService, MasterService};
+use dfs_meta::history::turns::running;
+use dfs_proto::{
+    change::{Change, Make},
+    id::InodeId,
+    service::{Admin, Asker, Retention, Subject, UndoReport, UndoRequest, UndoScope, UndoState},
+    time::Timestamp,
+    wire::within,
+};
+
+const ROOT: InodeId = InodeId::ROOT;
+
+/// The tree doubles this often. Its clone then takes 64 steps.
+const DOUBLINGS: u64 = 14;
+
+fn admin(service: &MasterService) -> AdminService {
+    AdminService {
+        leader: service.leader.clone(),
+    }
+}
+
+fn subject(text: &str) -> Subject {
+    Subject {
+        directory: ROOT,
+        name: Some(name(text)),
+    }
+}
+
+/// Clones `old` into a directory, under the token as its name, or undoes the removal of `old`.
+async fn job(admin: AdminService, token: u64, old: &str, to: Option<InodeId>) -> UndoReport {
+    let present = UndoScope::At(Timestamp {
+        seconds: i64::MAX,
+        nanos: 0,
+    });
+    loop {
+        let request = UndoRequest {
+            token,
+            subject: subject(old),
+            new_name: to.map(|_| name(&token.to_string())),
+            scope: to.map_or(UndoScope::Latest, |_| present),
+            user: None,
+        };
+        let (admin, asker) = (admin.clone(), Asker::privileged());
+        let answer = match to {
+            Some(to) => admin.clone_tree(within(SOON), asker, request, to).await,
+            None => admin.undo_as(within(SOON), asker, request, false).await,
+        };
+        match answer.unwrap().state {
+            UndoState::Ended(report) => return report,
+            UndoState::Refused(why) => panic!("{why:?}"),
+            UndoState::Waiting | UndoState::Running(_) => {}
+        }
+    }
+}
+
+#[tokio::test]
+async fn undo_forget_and_expiry_pass_a_clone_that_then_survives_a_restart() {
+    let world = World {
+        disk: SimulatedDisk::new(1, 1024 * MIB),
+        ..World::new()
+    };
+    let service = service_of(&world.lead().await);
+    let (session, mut directory) = (open(&service).await, make("tree"));
+    if let Change::Make { what, .. } = &mut directory {
+        *what = Make::Directory;
+    }
+    let removal = |text| Change::removal(ROOT, name(text), false, None);
+    for (sequence, one) in (1..).zip([
+        directory,
+        make("file"),
+        make("secret"),
+        removal("file"),
+        removal("secret"),
+        Change::EndSession,
+    ]) {
+        admin(&service).take_snapshot(within(SOON)).await.unwrap();
+        change(&service, session, sequence, one).await.unwrap();
+    }
+    let reader = service.leader.reader.clone();
+    let tree = reader.lookup(ROOT, &name("tree")).unwrap().answer.inode;
+    for token in 0..DOUBLINGS {
+        job(admin(&service), token, "tree", Some(tree)).await;
+    }
+    let cloning = tokio::spawn(job(admin(&service), 100, "tree", Some(ROOT)));
+    let is_cloning = || running(&reader.view_tables(), 100).unwrap().is_some();
+    while !is_cloning() && !cloning.is_finished() {
+        tokio::task::yield_now().await;
+    }
+    cloning.abort();
+
+    assert_eq!(job(admin(&service), 101, "file", None).await.files, 1);
+    let forget = admin(&service).forget_as(
+        within(SOON),
+        Asker::privileged(),
+        subject("secret"),
+        Vec::new(),
+    );
+    assert_eq!(forget.await.unwrap().files, 1);
+    admin(&service)
+        .set_retention(within(SOON), Retention::NONE)
+        .await
+        .unwrap();
+    assert_eq!(
+        service
+            .leader
+            .snapshots
+            .history_rows()
+            .unwrap()
+            .0
+            .snapshots
+            .len(),
+        1
+    );
+    assert!(is_cloning());
+
+    let service = world.restart(service).await;
+    // A forget of the source either waits for the clone's end, or is refused.
+    let forget = admin(&service).forget_as(
+        within(SOON),
+        Asker::privileged(),
+        subject("tree"),
+        Vec::new(),
+    );
+    assert!(forget.await.is_err() || service.leader.reader.lookup(ROOT, &name("100")).is_ok());
+    let report = job(admin(&service), 100, "tree", Some(ROOT)).await;
+    assert_eq!((report.directories, report.failure), (1 << DOUBLINGS, None));
+    assert!(service.leader.snapshots.pins().unwrap().jobs.is_empty());
+}
