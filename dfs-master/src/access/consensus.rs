@@ -184,6 +184,11 @@ impl Consensus for ConsensusService {
         Ok((own, self.member.peer_report()))
     }
 
+    async fn shortage(self, _: Context) -> Result<Option<u64>, FsError> {
+        self.check()?;
+        Ok(*self.member.shortage.lock())
+    }
+
     async fn authority(self, _: Context, wanted: Generation) -> Result<Secret<String>, FsError> {
         let serving = self.member.trust.borrow().clone();
         match (serving, self.caller) {

@@ -119,6 +119,11 @@ impl Member {
         }
         if theirs.is_full {
             alarms.push(Problem::MasterDiskFull { name: named() });
+        } else if let Some(&bytes) = self.shortages.lock().get(&theirs.member) {
+            alarms.push(Problem::MasterFilling {
+                name: named(),
+                bytes,
+            });
         }
         alarms.extend(of_disk(theirs, name));
         let keys = own.settings.keys().chain(theirs.settings.keys());

@@ -8,6 +8,7 @@ mod findings;
 mod links;
 mod plan;
 mod review;
+mod shortages;
 mod state;
 mod status;
 mod upkeep;

@@ -52,6 +52,10 @@ pub struct Member {
     /// The masters that the tables show as revoked.
     pub(super) revoked: Mutex<BTreeSet<IdentityId>>,
     pub(super) is_full: AtomicBool,
+    /// This follower's room, if it deserves an alarm.
+    pub(crate) shortage: Mutex<Option<u64>>,
+    /// Those of the followers, while this master leads.
+    pub(super) shortages: Mutex<BTreeMap<u32, u64>>,
     /// The open `Locator` links of each identity, and the time of the first.
     pub(super) watchers: Mutex<BTreeMap<IdentityId, (usize, Duration)>>,
     /// The same for links through another master.
@@ -133,6 +137,8 @@ impl Member {
             dialed: Mutex::default(),
             revoked: Mutex::default(),
             is_full: AtomicBool::new(false),
+            shortage: Mutex::default(),
+            shortages: Mutex::default(),
             watchers: Mutex::default(),
             relayed: Mutex::default(),
             faults: Mutex::default(),

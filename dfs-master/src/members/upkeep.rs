@@ -54,6 +54,7 @@ impl Member {
         tokio::join!(
             self.run_rounds(),
             self.watch_links(),
+            self.watch_shortages(),
             self.keep_saving(),
             self.host.group.keep_shrinking()
         );
@@ -169,7 +170,10 @@ impl Upkeep {
                 none.insert(Reserve::open(&*host.disk, host.settings.reserve).map_err(unavailable)?)
             }
         };
-        let measured = Room::of(host).map(|room| reserve.measure(room));
+        let measured = Room::of(host).map(|room| {
+            reserve.measure(room);
+            *member.shortage.lock() = reserve.usable(room).shortage();
+        });
         member.is_full.store(reserve.is_full(), Ordering::Relaxed);
         let resized = reserve.resized(&host.disk).await;
         let watched = measured.and(resized.map(|held| reserve.set_held(held)));

@@ -251,4 +251,7 @@ pub trait Consensus {
         dialed: String,
         padding: Payload,
     ) -> Result<(MemberState, PeerReport), FsError>;
+
+    /// A follower's room in bytes, if that is little enough for an alarm. Since revision 10.
+    async fn shortage() -> Result<Option<u64>, FsError>;
 }
