@@ -2,6 +2,7 @@
 
 mod apply;
 mod bounds;
+mod differences;
 mod fragmentation;
 mod hostile;
 mod large_files;

@@ -3,6 +3,7 @@
 mod commands;
 mod ends;
 mod forget;
+mod index;
 mod pins;
 mod random;
 mod script;

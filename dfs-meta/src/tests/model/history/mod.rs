@@ -13,18 +13,20 @@ use crate::{
     apply::Storage,
     command::{Act, Command, CompactionStep, HistoryChange, Outcome, ReplicaNews},
     fsck::{Faults, audit},
-    history::query,
+    history::{expiry::Sweep, index},
     oracle::check,
     reader::moves,
     tables::{key::all, past::Past, rows::HistoryRow, txn::Rows},
+    tests::differences,
     tests::model::{Pair, driver::Driver, steps},
 };
 use copy::{Copy, Origins};
 use dfs_proto::{
     id::{BlockId, InodeId, MinionId, SessionId},
-    service::Retention,
+    service::{Asker, Retention},
     time::Timestamp,
 };
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -40,6 +42,7 @@ struct Historian {
     id: u64,
     /// The files that snapshots may lack.
     evicted: BTreeSet<InodeId>,
+    sweep: Sweep,
 }
 
 impl Historian {
@@ -51,6 +54,7 @@ impl Historian {
             origins: Origins::new(),
             id: 1 << 40,
             evicted: BTreeSet::new(),
+            sweep: Sweep::default(),
         };
         historian.change(HistoryChange::Retain(retention));
         historian
@@ -124,8 +128,14 @@ impl Historian {
     }
 
     fn collect(&mut self, limit: usize) {
-        let found = query::expired(&self.pair.reader().view_tables(), None, limit);
-        self.change(HistoryChange::Collect(found.expect("reads").0));
+        let reader = self.pair.reader();
+        let keys = self.sweep.step(&reader.view_tables(), limit);
+        self.change(HistoryChange::Collect(keys.expect("reads")));
+    }
+
+    fn check_diff(&self, asker: &Asker) {
+        let mut rng = SmallRng::seed_from_u64(self.now.seconds.cast_unsigned());
+        differences::check(&self.pair.reader(), asker, |end| rng.random_range(0..end));
     }
 
     /// Moves some live bytes of a settled block to a new one, then punches what is dead.
@@ -245,6 +255,13 @@ fn run(seed: u64, steps: u32, evicts: bool) {
         // Each step counts as a minute for the retention.
         historian.now.seconds += 60;
         historian.interfere(&mut driver, evicts);
+        // The tables begin without the index, as those of an earlier release do.
+        if step > steps / 5 && step % 4 == 0 {
+            historian.change(HistoryChange::Index);
+        }
+        if step % 10 == 0 {
+            historian.check_diff(&Asker::privileged());
+        }
         if step % if evicts { 50 } else { 200 } == 0 {
             historian.compare_all();
         }
@@ -265,6 +282,7 @@ fn run(seed: u64, steps: u32, evicts: bool) {
         );
     }
     historian.expire(Retention::NONE);
+    historian.sweep = Sweep::default();
     historian.collect(usize::MAX);
     historian.compare_all();
     let left = historian
@@ -273,6 +291,9 @@ fn run(seed: u64, steps: u32, evicts: bool) {
         .view_tables()
         .any(all::versions().prefix());
     assert_eq!(left, Ok(false));
+    let reader = historian.pair.reader();
+    assert_eq!(index::is_complete(&reader.view_tables()), Ok(true));
+    assert_eq!(reader.view_tables().any(all::endings().prefix()), Ok(false));
 }
 
 #[test]

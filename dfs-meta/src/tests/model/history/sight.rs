@@ -8,7 +8,7 @@ use super::{
     undo::name,
 };
 use crate::{
-    command::{Act, Grant},
+    command::{Act, Grant, HistoryChange},
     history::{plan::Plan, query},
     tables::rows::Job,
     tests::model::{driver::Driver, steps},
@@ -377,6 +377,7 @@ fn run(seed: u64, steps: u32) {
         0,
         1,
     );
+    historian.change(HistoryChange::Index);
     historian.snapshot();
     let (mut planned, mut withheld, mut present) = (0, 0, historian.present());
     for step in 2..u64::from(steps) + 2 {
@@ -395,6 +396,12 @@ fn run(seed: u64, steps: u32) {
             copies: &copies,
             present: &present,
         };
+        if step % 8 == 0 {
+            historian.check_diff(&Asker {
+                path: Vec::new(),
+                ..asker.clone()
+            });
+        }
         historian.check_history(&oracle, &asker, &request.subject);
         if let Some(job) = historian.job(asker, request) {
             let counts = historian.check_plan(&oracle, &job);
