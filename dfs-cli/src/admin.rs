@@ -268,6 +268,19 @@ impl Admin {
         Ok(if_offered(asked.await)?.is_some())
     }
 
+    /// Whether the leader and any relay have `diff` and `poll_erase`.
+    pub(crate) async fn has_diff(&self) -> Result<bool, Failure> {
+        if self.relayed.is_none() {
+            return Ok(self.has_long_jobs());
+        }
+        let (client, asker) = (
+            self.own_link().await,
+            dfs_proto::service::Asker::privileged(),
+        );
+        let asked = client.diff(within(PAGE_TIMEOUT), asker, Default::default());
+        Ok(if_offered(self.call("status", asked).await)?.is_some())
+    }
+
     /// Rejects the calls about the past for an earlier master or relay.
     pub(crate) async fn require_past(&self) -> Result<(), Failure> {
         let why = "a master or this mount runs an earlier release; upgrade all masters first, then run `dfs reload`";

@@ -138,7 +138,7 @@ async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(
         Command::Undo(args) => history::undo::run(args, out).await,
         Command::History(args) => history::list::run(args, out).await,
         Command::Snapshot(args) => history::snapshot::run(args, is_repeat, out).await,
-        Command::Diff(args) => history::diff::run(args, out),
+        Command::Diff(args) => history::diff::run(args, out).await,
         Command::Clone(args) => history::clone::run(args, out).await,
         Command::Offsite(args) => offsite::run(args, out).await,
         Command::Forget(args) => history::forget::run(args, is_repeat, out).await,

@@ -35,6 +35,8 @@ const FORMAT: u32 = 1;
 const MEMBER_FORMAT: u32 = 2;
 /// The format of a folder with pinned snapshots or stripes, which earlier builds would discard.
 const PINS_FORMAT: u32 = 3;
+/// The format of a folder with the index of changes, which earlier builds would not maintain.
+const INDEX_FORMAT: u32 = 4;
 /// The member id of a file system's first master.
 pub const FOUNDER: u32 = 1;
 /// Files that an uninitialised folder may contain.
@@ -357,7 +359,7 @@ fn read(disk: &dyn Disk) -> Result<Option<Marker>, FolderError> {
     let format = format.map_err(|error| FolderError::Damaged(error.to_string()))?;
     match format.get("format").and_then(serde_json::Value::as_u64) {
         Some(known)
-            if [FORMAT, MEMBER_FORMAT, PINS_FORMAT]
+            if [FORMAT, MEMBER_FORMAT, PINS_FORMAT, INDEX_FORMAT]
                 .map(u64::from)
                 .contains(&known) => {}
         Some(other) => {
@@ -384,7 +386,7 @@ pub fn write(disk: &dyn Disk, home: Home) -> Result<(), FolderError> {
     let format = member.map_or(FORMAT, |_| MEMBER_FORMAT);
     let marker = Marker {
         format: earlier
-            .filter(|earlier| *earlier == PINS_FORMAT)
+            .filter(|earlier| *earlier >= PINS_FORMAT)
             .unwrap_or(format),
         member,
         filesystem: filesystem.to_string(),
@@ -395,14 +397,17 @@ pub fn write(disk: &dyn Disk, home: Home) -> Result<(), FolderError> {
 
 /// Makes earlier builds refuse the folder.
 pub fn raise_format(disk: &dyn Disk) -> Result<(), FolderError> {
-    match read(disk)?.filter(|marker| marker.format != PINS_FORMAT) {
-        Some(marker) => save(
-            disk,
-            &Marker {
-                format: PINS_FORMAT,
-                ..marker
-            },
-        ),
+    raise(disk, PINS_FORMAT)
+}
+
+/// Makes the builds without the index of changes refuse the folder.
+pub fn mark_indexed(disk: &dyn Disk) -> Result<(), FolderError> {
+    raise(disk, INDEX_FORMAT)
+}
+
+fn raise(disk: &dyn Disk, format: u32) -> Result<(), FolderError> {
+    match read(disk)?.filter(|marker| marker.format < format) {
+        Some(marker) => save(disk, &Marker { format, ..marker }),
         None => Ok(()),
     }
 }
@@ -484,10 +489,10 @@ mod tests {
         assert!(refused.contains("log/anchor"), "{refused}");
 
         let newer = fresh();
-        put(&newer, MARKER, r#"{"format": 4, "something": true}"#);
+        put(&newer, MARKER, r#"{"format": 5, "something": true}"#);
         assert!(matches!(
             open(&*newer, || FilesystemId(9)),
-            Err(FolderError::Format(4))
+            Err(FolderError::Format(5))
         ));
 
         let damaged = fresh();

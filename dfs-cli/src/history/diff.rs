@@ -1,6 +1,11 @@
-//! `dfs diff`: compares two instants of a tree through `.snapshot`, as the caller. It reads no content.
+//! `dfs diff`: compares two instants of a tree, as the caller. It reads no content.
+//!
+//! The master compares. With an earlier master or mount, the command walks both trees through `.snapshot`.
 
-use super::instant::{Instant, unknown};
+use super::{
+    differences::Differences,
+    instant::{Instant, unknown},
+};
 use crate::{
     args,
     deadline::{self, in_time},
@@ -8,13 +13,20 @@ use crate::{
     listing, mounts,
     text::{count, printable, shell_word, verbatim},
 };
-use dfs_host::report::{is_snapshot_time, snapshot_time};
+use dfs_host::{
+    progress::{Progress, Unit},
+    report::{is_snapshot_time, snapshot_time},
+};
+use dfs_proto::{
+    name::Name,
+    service::{DiffSide, Difference, DifferenceKind},
+};
 use serde_json::json;
 use std::{
     collections::BTreeSet,
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     fs::{self, Metadata},
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
 };
@@ -24,6 +36,14 @@ struct Subject {
     point: PathBuf,
     path: PathBuf,
     snapdir: OsString,
+}
+
+/// The subject at one instant.
+struct Root {
+    path: PathBuf,
+    side: DiffSide,
+    /// The mount keeps a snapshot from expiring while one of its directories is open.
+    _pin: Option<fs::ReadDir>,
 }
 
 impl Subject {
@@ -74,7 +94,7 @@ impl Subject {
     }
 
     /// The path in a snapshot. A directory that has moved brings along its past.
-    fn at(&self, text: &str) -> Result<PathBuf, Failure> {
+    fn at(&self, text: &str) -> Result<Root, Failure> {
         let snapdirs = self.snapdirs()?;
         let (top, _) = snapdirs.last().ok_or_else(|| {
             Failure::Declined("this mount shows no snapshots: upgrade all masters first, run `dfs reload`, or name its --snapdir".to_owned())
@@ -101,7 +121,13 @@ impl Subject {
         for (snapdir, rest) in &snapdirs {
             let tree = snapdir.join(name);
             if visible(&tree)?.is_some_and(|found| found.is_dir()) {
-                return Ok(tree.iter().chain(*rest).collect());
+                let path: PathBuf = tree.iter().chain(*rest).collect();
+                let side = DiffSide {
+                    snapshot: Some(Name::new(name.as_bytes()).map_err(|_| unknown(name))?),
+                    past_names: rest.iter().count().try_into().unwrap_or(u32::MAX),
+                };
+                let _pin = in_time(|| fs::read_dir(&path)).ok();
+                return Ok(Root { path, side, _pin });
             }
         }
         Err(unknown(name))
@@ -155,10 +181,15 @@ struct Comparison<'a> {
     /// The differences so far, and the paths that could not be compared.
     found: u64,
     unread: u64,
+    /// The last path that the master has reported. A walk continues after it.
+    reported: Option<PathBuf>,
 }
 
 impl Comparison<'_> {
     fn report(&mut self, change: &str, path: &Path, is_directory: bool) -> io::Result<()> {
+        if Some(path) <= self.reported.as_deref() {
+            return Ok(());
+        }
         let own = if is_directory {
             OsString::from(".")
         } else {
@@ -231,36 +262,82 @@ impl Comparison<'_> {
         Ok(Ok(names))
     }
 
-    fn run(&mut self) -> io::Result<()> {
+    fn note_unread(&mut self, path: &Path, error: &io::Error) {
+        self.unread += 1;
+        let path = printable(self.args.path.join(path).as_os_str().as_bytes());
+        eprintln!("dfs: cannot compare {path}: {error}");
+    }
+
+    fn walk(&mut self) -> io::Result<()> {
         let mut pending = vec![PathBuf::new()];
         while let Some(path) = pending.pop() {
             match self.visit(&path)? {
                 Ok(names) => pending.extend(names.into_iter().rev().map(|name| path.join(name))),
-                Err(error) => {
-                    self.unread += 1;
-                    eprintln!(
-                        "dfs: cannot compare {}: {error}",
-                        printable(self.args.path.join(path).as_os_str().as_bytes())
-                    );
-                }
+                Err(error) => self.note_unread(&path, &error),
             }
         }
-        match self.args.json {
-            true => writeln!(self.out, "{}]", if self.found == 0 { "[" } else { "" }),
-            false => Ok(()),
+        Ok(())
+    }
+
+    fn print(&mut self, one: &Difference) -> io::Result<PathBuf> {
+        let path = PathBuf::from_iter(
+            one.path
+                .iter()
+                .map(|name| OsStr::from_bytes(name.as_bytes())),
+        );
+        let error = io::Error::from_raw_os_error;
+        match one.kind {
+            DifferenceKind::Added => self.report("added", &path, one.is_directory)?,
+            DifferenceKind::Removed => self.report("removed", &path, one.is_directory)?,
+            DifferenceKind::Changed => self.report("changed", &path, one.is_directory)?,
+            DifferenceKind::Denied => self.note_unread(&path, &error(libc::EACCES)),
+            DifferenceKind::Missing => self.note_unread(&path, &error(libc::EIO)),
         }
+        Ok(path)
+    }
+
+    /// Prints the master's differences. Returns whether they are complete.
+    async fn fetch(&mut self, differences: Option<Differences>) -> Result<bool, Failure> {
+        let Some(mut differences) = differences else {
+            return Ok(false);
+        };
+        let shown = printable(self.args.path.as_os_str().as_bytes());
+        let (mut last, mut compared, mut progress) = (None, 0, None);
+        while let Some(page) = differences.next(&shown).await? {
+            // A bar would overwrite the output on the same terminal.
+            let shares_terminal = io::stdout().is_terminal();
+            progress.take_if(|_| shares_terminal && !page.differences.is_empty());
+            for one in &page.differences {
+                last = last.max(Some(self.print(one).map_err(machine("print"))?));
+            }
+            if !page.has_more {
+                return Ok(true);
+            }
+            self.out.flush().map_err(machine("print"))?;
+            compared += page.compared;
+            let is_in_line = self.found > 0 && (self.args.json || self.args.null);
+            if !(shares_terminal && is_in_line) {
+                let begin = || Progress::begin("comparing paths", Unit::Items, None);
+                progress.get_or_insert_with(begin).at(compared);
+            }
+        }
+        self.reported = last;
+        Ok(false)
     }
 }
 
 /// Runs `dfs diff`.
-pub(crate) fn run(args: &args::Diff, out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) async fn run(args: &args::Diff, out: &mut dyn Write) -> Result<(), Failure> {
     deadline::watch(deadline::USUAL);
     let subject = Subject::of(args)?;
-    let new = args
-        .to
-        .as_ref()
-        .map_or(Ok(subject.path.clone()), |to| subject.at(to))?;
-    let roots = [subject.at(&args.from)?, new];
+    let present = Root {
+        path: subject.path.clone(),
+        side: DiffSide::default(),
+        _pin: None,
+    };
+    let new = args.to.as_ref().map_or(Ok(present), |to| subject.at(to))?;
+    let old = subject.at(&args.from)?;
+    let roots = [old.path, new.path];
     let failed = |why: String| Failure::NotUndone {
         path: printable(args.path.as_os_str().as_bytes()),
         why,
@@ -276,8 +353,16 @@ pub(crate) fn run(args: &args::Diff, out: &mut dyn Write) -> Result<(), Failure>
         out,
         found: 0,
         unread: 0,
+        reported: None,
     };
-    comparison.run().map_err(machine("print"))?;
+    let differences = Differences::of(&subject.point, &subject.path, [old.side, new.side]).await;
+    if !comparison.fetch(differences).await? {
+        comparison.walk().map_err(machine("print"))?;
+    }
+    if args.json {
+        let start = if comparison.found == 0 { "[" } else { "" };
+        writeln!(comparison.out, "{start}]").map_err(machine("print"))?;
+    }
     match comparison.unread {
         0 => Ok(()),
         paths => Err(failed(format!(

@@ -2,7 +2,8 @@
 
 use super::target::Target;
 use crate::{
-    args,
+    admin::ask,
+    args, deadline,
     failure::Failure,
     text::{count, print, printable},
 };
@@ -12,15 +13,44 @@ use dfs_host::{
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
-    service::{Erased, Forgotten, Subject},
+    service::{Erased, Erasing, Forgotten, Subject},
     wire::within,
 };
-use std::{io::Write, time::Duration};
+use std::{
+    hash::{BuildHasher, RandomState},
+    io::Write,
+    time::Duration,
+};
 
-/// The master scans the whole tree before it replies.
+/// A master of an earlier release scans the whole tree before it replies.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
 async fn erase(target: &Target, subject: Subject) -> Result<Erased, Failure> {
+    if !target.admin.has_diff().await? {
+        return erase_in_one_call(target, subject).await;
+    }
+    let progress = Progress::begin("forgetting files", Unit::Items, None);
+    let token = RandomState::new().hash_one(std::process::id());
+    loop {
+        let (asker, subject, below) = (
+            target.asker(&subject),
+            subject.clone(),
+            target.below.clone(),
+        );
+        let state = ask!(
+            target.admin,
+            &target.shown,
+            poll_erase(asker, subject, below, token),
+            deadline::USUAL
+        );
+        match state.await? {
+            Erasing::Running(files) => progress.at(files),
+            Erasing::Done(erased) => return Ok(erased),
+        }
+    }
+}
+
+async fn erase_in_one_call(target: &Target, subject: Subject) -> Result<Erased, Failure> {
     let progress = Progress::begin("forgetting", Unit::Time, None);
     let (client, asker) = (target.admin.revised(), target.asker(&subject));
     let (context, below) = (within(TIMEOUT), target.below.clone());

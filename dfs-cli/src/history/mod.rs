@@ -2,6 +2,7 @@
 
 pub(crate) mod clone;
 pub(crate) mod diff;
+mod differences;
 pub(crate) mod forget;
 pub(crate) mod instant;
 pub(crate) mod list;

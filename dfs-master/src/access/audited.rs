@@ -1,7 +1,7 @@
 //! Describes the administrative calls that belong in the audit log.
 
 use dfs_host::report::{cold_after, cold_rule};
-use dfs_proto::service::{ColdSetting, Leave, OffsiteChange};
+use dfs_proto::service::{ColdSetting, Erasing, Leave, OffsiteChange};
 use dfs_proto::{
     service::{AdminRequest as Call, AdminResponse as Reply},
     view::Limits,
@@ -50,7 +50,10 @@ pub(crate) fn audited(call: &Call) -> Option<(&'static str, String)> {
         Call::RemoveMinion { minion, .. } => ("remove", format!("minion {minion}")),
         Call::RemoveMaster { member } => ("remove", format!("master {member:08x}")),
         Call::SetRetention { retention } => ("snapshots", format!("keep {retention}")),
-        Call::Forget { subject } | Call::ForgetAs { subject, .. } | Call::Erase { subject, .. } => {
+        Call::Forget { subject }
+        | Call::ForgetAs { subject, .. }
+        | Call::Erase { subject, .. }
+        | Call::PollErase { subject, .. } => {
             let name = subject.name.as_ref().map(ToString::to_string);
             let name = name.as_deref().unwrap_or("all names");
             ("forget", format!("inode {}: {name}", subject.directory))
@@ -102,6 +105,7 @@ pub(crate) fn took_effect(reply: &Reply) -> bool {
             | Reply::Forget(Ok(_))
             | Reply::ForgetAs(Ok(_))
             | Reply::Erase(Ok(_))
+            | Reply::PollErase(Ok(Erasing::Done(_)))
             | Reply::NameSnapshot(Ok(_))
             | Reply::RemoveSnapshot(Ok(()))
             | Reply::Offsite(Ok(_))

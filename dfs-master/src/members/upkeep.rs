@@ -10,6 +10,7 @@ use crate::{
 };
 use dfs_host::task;
 use dfs_meta::identity;
+use dfs_meta::tables::{rows::IndexRow, txn::Rows};
 use dfs_proto::{
     error::FsError,
     service::{IdentityState, MemberState},
@@ -38,6 +39,7 @@ struct Upkeep {
     /// The reserve, while the leader's state does not have it.
     reserve: Option<Reserve>,
     checkpointed: Duration,
+    is_marked_indexed: bool,
     /// The last time at which a master served.
     led: Duration,
     /// The applied index at which the revocations were read.
@@ -193,6 +195,10 @@ impl Upkeep {
             (0, Some(wanted)) => member.secrets.obtain(host, wanted).await?,
             _ if host.group.election_timeout().is_some() => member.secrets.follow(host).await?,
             _ => {}
+        }
+        if !self.is_marked_indexed && host.group.reader().view_tables().has::<IndexRow>(())? {
+            crate::folder::mark_indexed(&*host.disk).map_err(unavailable)?;
+            self.is_marked_indexed = true;
         }
         watched.map_err(unavailable)
     }

@@ -28,10 +28,10 @@ use dfs_proto::{
     log::{BackupPart, StreamSpot},
     name::Name,
     service::{
-        Admin, Asker, BlockRecord, DirectorySpace, Erased, Eviction, Forgotten, GroupStatus,
-        Offsite, OffsiteChange, PastEntries, PolicyStatus, QuotaStatus, Retention, SnapshotSpace,
-        Snapshots, Status, Subject, TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest,
-        UndoState, UsagePart, UsageRequest,
+        Admin, Asker, BlockRecord, DiffPage, DiffRequest, DirectorySpace, Erased, Erasing,
+        Eviction, Forgotten, GroupStatus, Offsite, OffsiteChange, PastEntries, PolicyStatus,
+        QuotaStatus, Retention, SnapshotSpace, Snapshots, Status, Subject, TablesCheck,
+        TablesCheckRequest, UndoAnswer, UndoRequest, UndoState, UsagePart, UsageRequest,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
@@ -259,7 +259,34 @@ impl Admin for AdminService {
         subject: Subject,
         below: Vec<Name>,
     ) -> Result<Erased, FsError> {
-        requests::forget_as(Arc::clone(&self.leader.snapshots), asker, subject, below).await
+        requests::forget_as(
+            Arc::clone(&self.leader.snapshots),
+            asker,
+            subject,
+            below,
+            drop,
+        )
+        .await
+    }
+
+    async fn poll_erase(
+        self,
+        _: Context,
+        asker: Asker,
+        subject: Subject,
+        below: Vec<Name>,
+        token: u64,
+    ) -> Result<Erasing, FsError> {
+        requests::poll_forget(&self.leader.snapshots, asker, (subject, below), token).await
+    }
+
+    async fn diff(
+        self,
+        _: Context,
+        asker: Asker,
+        request: DiffRequest,
+    ) -> Result<DiffPage, FsError> {
+        crate::snapshots::diff::page(&self.leader.snapshots, asker, request).await
     }
 
     async fn name_snapshot(

@@ -1,15 +1,23 @@
-//! Surveys the old contents, and evicts files from the snapshots for waiting writes and for quotas.
+//! Evicts files from the snapshots for waiting writes and for quotas.
 //!
 //! A decision uses only a survey that began after the last eviction, and after the writes began to wait.
 
-use super::{schedule::STEPS_MAX, state::SnapshotState};
+use super::{
+    schedule::{SLICE, STEPS_MAX},
+    state::SnapshotState,
+    surveyor::{Demand, Surveyed, Surveyor},
+};
 use crate::space::{Tier, total_and_free, writable};
 use dfs_host::report::evicted;
 use dfs_meta::{
     history::space::{
         self, Floor, Held, Need, SpaceChange, Survey, USEFUL_BYTES_MIN, for_quota, for_space,
     },
-    tables::{rows::QuotaRow, txn::Rows},
+    reader::Reader,
+    tables::{
+        rows::{IndexRow, QuotaRow},
+        txn::Rows,
+    },
 };
 use dfs_proto::{
     error::FsError,
@@ -18,31 +26,26 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// The most files of one eviction, for recent removals and for others.
-const FILES_MAX: usize = 16_384;
 /// The files in one command.
 const FILES_AT_ONCE: usize = 512;
-/// The rows of one step of a survey.
-const SURVEY_ROWS: usize = 4096;
-/// The least pause between two surveys while no write waits.
-const REST_MIN: Duration = Duration::from_secs(1);
-/// The pause is this multiple of the last survey's duration.
-const REST_FACTOR: u32 = 10;
 
 /// Writes wait this long for the space that conversions free, before any file is evicted.
 const CONVERSION_WAIT: Duration = Duration::from_secs(20);
-/// They wait this long before they fail. A mount gives up after 60 s.
+/// They wait this long before they fail. A mount gives up after 60 s without an advance.
 const CONVERSION_WAIT_MAX: Duration = Duration::from_secs(55);
 
 /// The survey and the eviction in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Evictor {
-    /// The survey in progress, and its start.
-    survey: Option<(Survey, Duration)>,
-    /// The start of the next survey while no write waits.
-    due: Duration,
-    /// The applied log index at the start of the last survey that needed no successor.
-    surveyed: Option<u64>,
+    surveyor: Surveyor,
+    /// Whether a decision needs another whole survey, even of unchanged tables.
+    needs_survey: bool,
+    /// The end of the last eviction.
+    evicted: Duration,
+    /// The start of the last whole survey that has led to a decision.
+    decided: Duration,
+    /// The turnover of old extents at the last tick with waiting writes.
+    turnover: Option<(u64, u64)>,
     /// A quota whose old contents exceed their bound.
     watched: Option<InodeId>,
     /// Chosen files that still have versions, largest first.
@@ -54,84 +57,100 @@ pub(crate) struct Evictor {
 impl Evictor {
     /// Runs one tick's share.
     pub(crate) async fn step(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
-        let now = snapshots.now();
-        if self.evicting.is_empty()
-            && let Some((survey, began)) = self.survey(snapshots, now).await?
-        {
-            let evictable = space::evictable(&survey.all, floor(snapshots)?);
-            snapshots.set_held(survey.all.bytes + survey.named_bytes, evictable);
-            *snapshots.named_bytes.lock() = (survey.named_bytes, survey.by_name.clone());
-            // A new leader first needs the minions' heartbeats, which give the capacity.
-            match now >= snapshots.since + snapshots.host.settings.suspect_after {
-                true => self.decide(snapshots, &survey, began).await?,
-                false => self.surveyed = None,
-            }
+        if self.evicting.is_empty() {
+            self.survey(snapshots).await?;
         }
+        let until = snapshots.now() + SLICE;
         for _ in 0..STEPS_MAX {
-            if self.evicting.is_empty() {
+            if self.evicting.is_empty() || snapshots.now() >= until {
                 break;
             }
             let files = self.evicting[..self.evicting.len().min(FILES_AT_ONCE)].to_vec();
             snapshots
                 .change_space(SpaceChange::Evict(files.clone()))
                 .await?;
-            let (view, mut done) = (snapshots.reader.view_tables(), 0);
-            while done < files.len() && !space::has_versions(&view, files[done])? {
-                done += 1;
-            }
+            let done = snapshots.scan(move |reader| {
+                let (view, mut done) = (reader.view_tables(), 0);
+                while done < files.len() && !space::has_versions(&view, files[done])? {
+                    done += 1;
+                }
+                Ok(done)
+            });
+            let done = done.await?;
             self.evicting.drain(..done);
+            self.evicted = snapshots.now();
+            note_advance(snapshots);
         }
         Ok(())
     }
 
-    /// Continues or begins a survey. Returns a complete one, with its start.
-    async fn survey(
-        &mut self,
-        snapshots: &SnapshotState,
-        now: Duration,
-    ) -> Result<Option<(Survey, Duration)>, FsError> {
-        let is_urgent = waiting_since(snapshots, now).is_some();
-        let applied = Some(snapshots.reader.applied());
-        let (mut survey, began) = match self.survey.take() {
-            Some(running) => running,
-            None if is_urgent || now >= self.due && self.surveyed != applied => {
-                self.surveyed = applied;
-                let survey = Survey::new(FILES_MAX, self.watched).beside(&snapshots.pins()?);
-                (survey.at(snapshots.proposer.now()), now)
-            }
-            None => return Ok(None),
+    /// Advances the surveys, and decides once one is complete.
+    async fn survey(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
+        let (now, need) = (snapshots.now(), need(snapshots)?);
+        let since = waiting_since(snapshots, now);
+        let demand = Demand {
+            is_urgent: since.is_some(),
+            is_needed: self.needs_survey || need.cushion(snapshots.evictable()) > 0,
+            watched: self.watched,
+            allowance: need.floor.recent,
         };
-        for _ in 0..if is_urgent { STEPS_MAX * 8 } else { STEPS_MAX } {
-            if survey.step(&snapshots.reader.view_tables(), SURVEY_ROWS)? {
-                let ended = snapshots.now();
-                self.due = ended + REST_MIN.max(ended.saturating_sub(began) * REST_FACTOR);
-                return Ok(Some((survey, began)));
-            }
-            tokio::task::yield_now().await;
+        let mut surveyed = self.surveyor.whole(snapshots, demand).await?;
+        if let Some(Surveyed { survey, .. }) = &surveyed {
+            let evictable = space::evictable(&survey.all, need.floor);
+            snapshots.set_held(survey.all.bytes + survey.named_bytes, evictable);
+            *snapshots.named_bytes.lock() = (survey.named_bytes, survey.by_name.clone());
+            self.needs_survey = true;
+        } else {
+            surveyed = self.surveyor.partial(snapshots, demand).await?;
         }
-        self.survey = Some((survey, began));
-        Ok(None)
+        // Surveys after the first decision are no advance, or else writes could wait for ever.
+        if let Some(since) = since
+            && (self.decided < since.max(self.evicted) || self.is_trimming(snapshots).await?)
+        {
+            note_advance(snapshots);
+        }
+        // A new leader first needs the minions' heartbeats, which give the capacity.
+        let is_informed = now >= snapshots.since + snapshots.host.settings.suspect_after;
+        match surveyed.filter(|one| is_informed && one.began >= self.evicted) {
+            Some(surveyed) => self.decide(snapshots, &surveyed).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the extents of a removed file are becoming old contents. A decision waits for that.
+    async fn is_trimming(&mut self, snapshots: &SnapshotState) -> Result<bool, FsError> {
+        let index = snapshots.reader.view_tables().row::<IndexRow>(())?;
+        let before = std::mem::replace(&mut self.turnover, index.map(|row| row.turnover));
+        let is_trimming =
+            before != self.turnover && snapshots.scan(Reader::has_garbage_rows).await?;
+        if is_trimming {
+            self.decided = Duration::ZERO;
+        }
+        Ok(is_trimming)
     }
 
     async fn decide(
         &mut self,
         snapshots: &SnapshotState,
-        survey: &Survey,
-        began: Duration,
+        surveyed: &Surveyed,
     ) -> Result<(), FsError> {
-        let for_space = self.for_space(snapshots, survey, began)?;
-        let (cause, files) = match self.for_quota(snapshots, survey)? {
-            Some((quota, files)) if !files.is_empty() => (EvictionCause::Quota(quota), files),
-            _ => (EvictionCause::Space, for_space),
-        };
+        let (mut cause, mut files) = (
+            EvictionCause::Space,
+            self.for_space(snapshots, surveyed).await?,
+        );
+        if surveyed.outside.is_none() {
+            (self.decided, self.needs_survey) = (surveyed.began, false);
+            if let Some((quota, chosen)) = self.for_quota(snapshots, &surveyed.survey).await? {
+                (cause, files) = (EvictionCause::Quota(quota), chosen);
+            }
+        }
         let Some(largest) = files.first().map(|held| held.file) else {
             return Ok(());
         };
-        let path = space::path_of(
-            &snapshots.reader.view_tables(),
-            largest,
-            crate::repair::last_copies::NAMES_MAX,
-        )?;
+        let limit = crate::repair::last_copies::NAMES_MAX;
+        let path = snapshots
+            .scan(move |reader| Ok(space::path_of(&reader.view_tables(), largest, limit)?));
+        let path = path.await?;
         let eviction = Eviction {
             at: snapshots.proposer.now(),
             cause,
@@ -151,24 +170,29 @@ impl Evictor {
             .record(Actor::Master, "evict", detail)
             .await?;
         self.evicting = files.iter().map(|held| held.file).collect();
-        self.due = Duration::ZERO;
+        self.surveyor.note_eviction();
         Ok(())
     }
 
     /// Finds a quota whose old contents exceed their bound. The next survey lists its files.
-    fn for_quota(
+    async fn for_quota(
         &mut self,
         snapshots: &SnapshotState,
         survey: &Survey,
     ) -> Result<Option<(InodeId, Vec<Held>)>, FsError> {
         self.watched = None;
         let floor = floor(snapshots)?;
-        for (quota, tally) in &survey.quotas {
-            let row = snapshots.reader.view_tables().row::<QuotaRow>(*quota)?;
+        let quotas = Vec::from_iter(survey.quotas.keys().copied());
+        let rows = snapshots.scan(move |reader| {
+            let row = |quota| Ok(reader.view_tables().row::<QuotaRow>(quota)?);
+            quotas.into_iter().map(row).collect::<Result<Vec<_>, _>>()
+        });
+        for ((quota, tally), row) in survey.quotas.iter().zip(rows.await?) {
             let limit = row.and_then(|row| row.limits.bytes);
             let (excess, files) = for_quota(tally, limit.unwrap_or(u64::MAX), floor);
             if excess > 0 && (self.watched.is_none() || !files.is_empty()) {
-                (self.watched, self.surveyed) = (Some(*quota), None);
+                self.watched = Some(*quota);
+                self.needs_survey = self.watched != survey.watched || !files.is_empty();
                 if !files.is_empty() {
                     return Ok(Some((*quota, files)));
                 }
@@ -178,23 +202,16 @@ impl Evictor {
     }
 
     /// Chooses the files that give way on the minions, and decides whether waiting writes must fail.
-    fn for_space(
+    async fn for_space(
         &mut self,
         snapshots: &SnapshotState,
-        survey: &Survey,
-        began: Duration,
+        surveyed: &Surveyed,
     ) -> Result<Vec<Held>, FsError> {
-        let now = snapshots.now();
+        let (now, survey, began) = (snapshots.now(), &surveyed.survey, surveyed.began);
         let since = waiting_since(snapshots, now);
         let copies = snapshots.minions.copies(None);
         let total = total_and_free(&snapshots.minions.roster.lock(), copies.least).0;
-        let free = writable(&snapshots.minions.roster.lock(), copies, Tier::Growth);
-        let mut need = Need {
-            free,
-            garbage: 0,
-            floor: floor(snapshots)?,
-            waited: since.map(|since| now.saturating_sub(since)),
-        };
+        let mut need = need(snapshots)?;
         // Failed disks can leave no capacity at all, and no eviction changes that.
         let held = if total == 0 {
             0
@@ -208,12 +225,19 @@ impl Evictor {
         if since.is_none() && need.cushion(held) == 0 {
             return Ok(Vec::new());
         }
-        self.surveyed = None;
-        need.garbage = self.garbage(snapshots, now)?;
+        need.garbage = self.garbage(snapshots, now).await?;
         let is_freeing = snapshots.repair.cold.lock().is_freeing(now);
         let awaits = |limit| is_freeing && need.waited.is_none_or(|waited| waited < limit);
-        if awaits(CONVERSION_WAIT) || since > Some(began) || snapshots.reader.has_garbage_rows()? {
+        if awaits(CONVERSION_WAIT)
+            || since > Some(began)
+            || snapshots.scan(Reader::has_garbage_rows).await?
+        {
             return Ok(Vec::new());
+        }
+        if let Some(outside) = surveyed.outside {
+            let mut files = for_space(survey.unread.as_ref().unwrap_or(&survey.all), need);
+            files.retain(|one| held > 0 && one.bytes >= outside);
+            return Ok(files);
         }
         if need.is_hopeless(evictable) && !awaits(CONVERSION_WAIT_MAX) {
             snapshots.space.grants.lock().shortage.give_up(began, now);
@@ -229,9 +253,11 @@ impl Evictor {
     }
 
     /// The bytes that garbage collection frees soon, or has freed since the minions' last figures.
-    fn garbage(&mut self, snapshots: &SnapshotState, now: Duration) -> Result<u64, FsError> {
+    async fn garbage(&mut self, snapshots: &SnapshotState, now: Duration) -> Result<u64, FsError> {
         let time = snapshots.proposer.now();
-        let pending = space::pending_garbage(&snapshots.reader.view_tables(), time)?;
+        let pending =
+            snapshots.scan(move |reader| Ok(space::pending_garbage(&reader.view_tables(), time)?));
+        let pending = pending.await?;
         // A heartbeat carries the measurement that the one before it started.
         let reported = now + snapshots.host.settings.beat_every * 3;
         self.garbage.retain(|_, (_, reported)| now < *reported);
@@ -249,6 +275,23 @@ impl Evictor {
             .map(|(bytes, _)| u64::from(*bytes))
             .sum())
     }
+}
+
+fn note_advance(snapshots: &SnapshotState) {
+    let now = snapshots.now();
+    snapshots.space.grants.lock().shortage.note_advance(now);
+}
+
+/// The state of the minions' space, without their garbage.
+fn need(snapshots: &SnapshotState) -> Result<Need, FsError> {
+    let (now, copies) = (snapshots.now(), snapshots.minions.copies(None));
+    let free = writable(&snapshots.minions.roster.lock(), copies, Tier::Growth);
+    Ok(Need {
+        free,
+        garbage: 0,
+        floor: floor(snapshots)?,
+        waited: waiting_since(snapshots, now).map(|since| now.saturating_sub(since)),
+    })
 }
 
 /// The floor at the capacity that `df` shows.

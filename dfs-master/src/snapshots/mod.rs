@@ -2,14 +2,17 @@
 
 mod claims;
 mod clone;
+pub(crate) mod diff;
 mod eviction;
 mod job;
 pub(crate) mod offsite;
 pub(crate) mod pins;
+mod polled;
 pub(crate) mod requests;
 mod rows;
 mod schedule;
 mod state;
+mod surveyor;
 pub(crate) mod undo;
 pub(crate) mod usage;
 

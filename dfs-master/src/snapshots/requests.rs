@@ -1,7 +1,10 @@
 //! Admin requests that take, list and trim snapshots.
 
-use super::claims::{Claim, Claimed, Purpose};
-use super::state::SnapshotState;
+use super::{
+    claims::{Claim, Claimed, Purpose},
+    polled::REPLY_AFTER,
+    state::SnapshotState,
+};
 use dfs_host::{report::Problem, task};
 use dfs_meta::{
     command::{Act, HistoryChange},
@@ -15,11 +18,14 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     name::Name,
-    service::{Alarm, Asker, Erased, PastEntries, RETAINED_MAX, Retention, Subject},
+    service::{Alarm, Asker, Erased, Erasing, PastEntries, RETAINED_MAX, Retention, Subject},
     time::Timestamp,
 };
 use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
-use tokio::{sync::OwnedMutexGuard, time::timeout};
+use tokio::{
+    sync::{OwnedMutexGuard, watch},
+    time::timeout,
+};
 
 /// Removes as many dead extents as one periodic step, and collects no block.
 const TRIM: Act = Act::CollectGarbage {
@@ -83,20 +89,28 @@ pub(crate) async fn list(
     subject: &Subject,
     mut after: Option<Name>,
 ) -> Result<PastEntries, FsError> {
-    let (view, directory) = (|| snapshots.reader.view_tables(), subject.directory);
-    if let Some(name) = &subject.name {
-        return query::states(&view(), asker, directory, name);
-    }
-    let mut entries = Vec::new();
-    loop {
-        after = query::removed(&view(), asker, directory, after, &mut entries)?;
-        // A page ends at a listed name, because the user may not be allowed to learn another.
-        if after.is_none() || !entries.is_empty() {
-            let next = after.and(entries.last().map(|last| last.name.clone()));
-            return Ok(PastEntries { entries, next });
+    let (asker, Subject { directory, name }) = (asker.clone(), subject.clone());
+    let listed = snapshots.scan(move |reader| {
+        if let Some(name) = &name {
+            return query::states(&reader.view_tables(), &asker, directory, name);
         }
-        tokio::task::yield_now().await;
-    }
+        let mut entries = Vec::new();
+        loop {
+            after = query::removed(
+                &reader.view_tables(),
+                &asker,
+                directory,
+                after,
+                &mut entries,
+            )?;
+            // A page ends at a listed name, because the user may not be allowed to learn another.
+            if after.is_none() || !entries.is_empty() {
+                let next = after.and(entries.last().map(|last| last.name.clone()));
+                return Ok(PastEntries { entries, next });
+            }
+        }
+    });
+    listed.await
 }
 
 /// Forgets a subject, also in the earlier directories of its path.
@@ -115,14 +129,27 @@ pub(crate) async fn forget_subject(
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty());
         let path = names.map(Name::new).collect::<Result<Vec<_>, _>>()?;
-        places = earlier::directories(&snapshots.reader.view_tables(), InodeId::ROOT, &path)?;
+        let found = snapshots.scan(move |reader| {
+            Ok(earlier::directories(
+                &reader.view_tables(),
+                InodeId::ROOT,
+                &path,
+            )?)
+        });
+        places = found.await?;
     }
     // The directory may have moved since the caller found it.
     places.retain(|(_, snapshots)| snapshots.end < u32::MAX);
     places.insert(0, (directory, 0..u32::MAX));
-    let forgotten = forget((snapshots, claimed), places, name, &Asker::privileged())
-        .await?
-        .forgotten;
+    let forgotten = forget(
+        (snapshots, claimed),
+        places,
+        name,
+        &Asker::privileged(),
+        drop,
+    )
+    .await?
+    .forgotten;
     Ok((forgotten.files, forgotten.bytes))
 }
 
@@ -132,6 +159,7 @@ async fn forget(
     places: Vec<(InodeId, Range<u32>)>,
     name: Option<Name>,
     asker: &Asker,
+    progress: impl Fn(u64) + Send + 'static,
 ) -> Result<Erased, FsError> {
     let lock = lock(&snapshots).await?;
     let owner = asker.limited().map(|user| user.uid);
@@ -143,11 +171,20 @@ async fn forget(
         let spared = row.of_names().filter(|_| is_limited).collect();
         let mut search = Search::new(places, name, owner).sparing(spared);
         loop {
-            let step = search.step(&snapshots.reader.view_tables())?;
+            let stepped = snapshots.scan(move |reader| {
+                let view = reader.view_tables();
+                let step = search.step(&view)?;
+                if let Step::Delete(keys) = &step {
+                    changed.extend(pins::names_with(&view, keys)?);
+                }
+                Ok((search, changed, step))
+            });
+            let step;
+            (search, changed, step) = stepped.await?;
+            progress(search.files());
             match step {
-                Step::Delete(keys) if keys.is_empty() => tokio::task::yield_now().await,
+                Step::Delete(keys) if keys.is_empty() => {}
                 Step::Delete(keys) => {
-                    changed.extend(pins::names_with(&snapshots.reader.view_tables(), &keys)?);
                     snapshots
                         .change_history(HistoryChange::Forget(keys))
                         .await?
@@ -168,22 +205,59 @@ async fn forget(
     work.await.map_err(unavailable)?
 }
 
-/// Forgets a subject, or the path `below` it, in every directory that has had its path.
+/// Forgets a subject, or the path `below` it, in every directory that has had its path. `progress` gets the
+/// number of files so far.
 pub(crate) async fn forget_as(
     snapshots: Arc<SnapshotState>,
     asker: Asker,
     subject: Subject,
     below: Vec<Name>,
+    progress: impl Fn(u64) + Send + 'static,
 ) -> Result<Erased, FsError> {
-    let mut places = query::places(&snapshots.reader.view_tables(), &asker, subject.directory)?;
+    let mut path: Vec<Name> = subject.name.iter().cloned().chain(below).collect();
+    let (name, directory) = (path.pop(), subject.directory);
+    let found = snapshots.scan(move |reader| {
+        let view = reader.view_tables();
+        let mut places = query::places(&view, &asker, directory)?;
+        if !path.is_empty() {
+            places = earlier::directories(&view, asker.root, &[&asker.path[..], &path].concat())?;
+        }
+        Ok((places, asker))
+    });
+    let (places, asker) = found.await?;
     let claimed = claim(&snapshots, &subject).await?;
-    let mut path: Vec<Name> = subject.name.into_iter().chain(below).collect();
-    let name = path.pop();
-    if !path.is_empty() {
-        let path = [&asker.path[..], &path].concat();
-        places = earlier::directories(&snapshots.reader.view_tables(), asker.root, &path)?;
+    forget((snapshots, claimed), places, name, &asker, progress).await
+}
+
+/// Begins [`forget_as`] unless it runs under this token, and waits briefly for its end.
+pub(crate) async fn poll_forget(
+    snapshots: &Arc<SnapshotState>,
+    asker: Asker,
+    (subject, below): (Subject, Vec<Name>),
+    token: u64,
+) -> Result<Erasing, FsError> {
+    let id = (&asker, token);
+    let mut state = snapshots.forgets.lock().get(id, snapshots.now(), |_| {
+        let (result, state) = watch::channel(Ok(Erasing::Running(0)));
+        let count = result.clone();
+        let progress = move |files| drop(count.send(Ok(Erasing::Running(files))));
+        let work = forget_as(
+            Arc::clone(snapshots),
+            asker.clone(),
+            subject,
+            below,
+            progress,
+        );
+        task::spawn(async move { drop(result.send(work.await.map(Erasing::Done))) });
+        state
+    })?;
+    let has_ended = |state: &Result<_, _>| !matches!(state, Ok(Erasing::Running(_)));
+    drop(timeout(REPLY_AFTER, state.wait_for(has_ended)).await);
+    let answer = state.borrow().clone();
+    if has_ended(&answer) {
+        snapshots.forgets.lock().end(id);
     }
-    forget((snapshots, claimed), places, name, &asker).await
+    answer
 }
 
 /// The alarm for a master whose disk is too full for snapshots.

@@ -1,12 +1,13 @@
-//! Takes and expires snapshots, and collects the versions that none contains.
+//! Takes and expires snapshots, collects the versions that none contains, and builds the index of changes.
 
 use super::{offsite, pins, state::SnapshotState};
+use crate::{folder, leadership::SIZE_LEVEL};
 use dfs_meta::{
     command::HistoryChange,
-    history::{pins::PinChange, query, retention::squeezed},
+    history::{expiry::Sweep, pins::PinChange, retention::squeezed},
     tables::{
-        key::{KeyBytes, all},
-        rows::HistoryRow,
+        key::all,
+        rows::{HistoryRow, IndexRow},
         txn::Rows,
     },
 };
@@ -17,9 +18,11 @@ use dfs_proto::{
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
 /// Rows read in one step.
-const PAGE: usize = 1024;
+const PAGE: usize = 512;
 /// Maximum steps of one kind in one tick.
 pub(super) const STEPS_MAX: usize = 16;
+/// No further step of a kind begins after this time in one tick, because other periodic work waits.
+pub(super) const SLICE: Duration = Duration::from_millis(250);
 /// The wait for the space of an early expiry. The tables reuse pages after a few checkpoints.
 const SQUEEZE_WAIT: RangeInclusive<Duration> = Duration::from_secs(30)..=Duration::from_secs(600);
 
@@ -28,15 +31,42 @@ const SQUEEZE_WAIT: RangeInclusive<Duration> = Duration::from_secs(30)..=Duratio
 pub(crate) struct Schedule {
     taken: Option<Duration>,
     squeezed: Option<Duration>,
-    /// The number of expired snapshots when the last complete scan began.
-    collected: Option<usize>,
-    /// That number for the scan in progress, and its last key.
-    scan: Option<(usize, KeyBytes)>,
+    sweep: Sweep,
+    is_marked_indexed: bool,
 }
 
 impl Schedule {
     /// Runs one tick's share.
     pub(crate) async fn step(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
+        snapshots.comparisons.lock().expire(snapshots.now());
+        snapshots.forgets.lock().expire(snapshots.now());
+        let indexed = self.index(snapshots).await;
+        self.rotate(snapshots).await.and(indexed)
+    }
+
+    /// Builds the index of changes, once all masters maintain it (M10) and while they have room.
+    async fn index(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
+        let until = snapshots.now() + SLICE / 2;
+        for _ in 0..STEPS_MAX {
+            let row = snapshots.reader.view_tables().row::<IndexRow>(())?;
+            if snapshots.require_all(row.is_some(), SIZE_LEVEL).is_err() {
+                break;
+            }
+            if !self.is_marked_indexed && !snapshots.space.reserve.lock().read_only() {
+                folder::mark_indexed(&*snapshots.host.disk)
+                    .map_err(super::requests::unavailable)?;
+                self.is_marked_indexed = true;
+            }
+            let is_complete = row.is_some_and(|row| row.filling.is_none());
+            if is_complete || snapshots.now() >= until || snapshots.are_snapshots_paused()? {
+                break;
+            }
+            snapshots.change_history(HistoryChange::Index).await?;
+        }
+        Ok(())
+    }
+
+    async fn rotate(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
         let (now, (history, era)) = (snapshots.now(), snapshots.history_rows()?);
         let is_due = now
             >= self.taken.unwrap_or(snapshots.host.started)
@@ -57,8 +87,8 @@ impl Schedule {
             return Ok(());
         }
         pins::review(snapshots).await?;
-        let (history, era) = snapshots.history_rows()?;
-        let expired = (era.next as usize).saturating_sub(history.snapshots.len());
+        let history = snapshots.history_rows()?.0;
+        let has_expired = self.sweep.is_due(&snapshots.reader.view_tables())?;
         let retained = dfs_meta::history::pins::retained(
             &snapshots.reader.view_tables(),
             &history,
@@ -68,12 +98,12 @@ impl Schedule {
             snapshots
                 .change_history(HistoryChange::Expire(history.retention))
                 .await
-        } else if self.collected != Some(expired) && !self.is_overdue(now) {
-            self.collect(snapshots, expired).await?;
+        } else if has_expired && !self.is_overdue(now) {
+            self.collect(snapshots).await?;
             // With millions of versions, the next snapshot expires before each scan ends.
-            match self.scan {
-                None => self.squeeze(snapshots, &history, now).await,
-                Some(_) => Ok(()),
+            match self.sweep.is_running() {
+                false => self.squeeze(snapshots, &history, now).await,
+                true => Ok(()),
             }
         } else {
             self.squeeze(snapshots, &history, now).await
@@ -87,23 +117,21 @@ impl Schedule {
             .is_some()
     }
 
-    async fn collect(&mut self, snapshots: &SnapshotState, expired: usize) -> Result<(), FsError> {
-        for _ in 0..STEPS_MAX * 2 {
-            let (began, after) = self
-                .scan
-                .map_or((expired, None), |(began, key)| (began, Some(key)));
-            let (keys, next) = query::expired(&snapshots.reader.view_tables(), after, PAGE)?;
-            match keys.is_empty() {
-                true => tokio::task::yield_now().await,
-                false => {
-                    snapshots
-                        .change_history(HistoryChange::Collect(keys))
-                        .await?
-                }
+    async fn collect(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
+        let until = snapshots.now() + SLICE;
+        for _ in 0..STEPS_MAX * 4 {
+            // The search advances only once its findings are deleted.
+            let mut sweep = self.sweep.clone();
+            let found =
+                snapshots.scan(move |reader| Ok((sweep.step(&reader.view_tables(), PAGE)?, sweep)));
+            let (keys, sweep) = found.await?;
+            if !keys.is_empty() {
+                snapshots
+                    .change_history(HistoryChange::Collect(keys))
+                    .await?;
             }
-            self.scan = next.map(|key| (began, key));
-            if next.is_none() {
-                self.collected = Some(began);
+            self.sweep = sweep;
+            if !self.sweep.is_running() || snapshots.now() >= until {
                 break;
             }
         }
@@ -127,12 +155,10 @@ impl Schedule {
         let waited = self
             .squeezed
             .map_or(Duration::MAX, |at| now.saturating_sub(at));
-        let has_versions = snapshots
-            .reader
-            .view_tables()
-            .any(all::versions().prefix())?;
+        let has_versions =
+            snapshots.scan(|reader| Ok(reader.view_tables().any(all::versions().prefix())?));
         let is_due =
-            waited >= *SQUEEZE_WAIT.start() && has_versions && snapshots.is_master_low()?;
+            waited >= *SQUEEZE_WAIT.start() && snapshots.is_master_low()? && has_versions.await?;
         // The next leader has room for the snapshots.
         if is_due && !crate::space::is_full_alone(&snapshots.space)? {
             let Some(step) = step else {

@@ -1,6 +1,6 @@
 //! The claims of undos, clones and forgets, the lock of expiry, and the results of recent undos.
 
-use super::claims::Claims;
+use super::{claims::Claims, polled::Polled};
 use crate::{
     leadership::{Leadership, derefs_to_leadership},
     minions::Minions,
@@ -9,13 +9,21 @@ use crate::{
     space::SpaceState,
     trust::TrustState,
 };
-use dfs_proto::{error::FsError, service::UndoAnswer};
+use dfs_meta::history::diff::Comparison;
+use dfs_proto::{
+    error::FsError,
+    service::{DiffRequest, Erasing, UndoAnswer},
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
+use tokio::sync::watch;
+
+/// A comparison between two calls, with the request that continues it.
+pub(super) type Paused = Arc<Mutex<Option<(DiffRequest, Comparison)>>>;
 
 /// The undo in progress, and the last survey of old contents.
 pub struct SnapshotState {
@@ -38,6 +46,9 @@ pub struct SnapshotState {
     pub(super) named_bytes: Mutex<(u64, BTreeMap<u32, u64>)>,
     /// The last renewal of an off-site backup's run.
     pub(super) run_renewed: Mutex<Duration>,
+    /// The running comparisons, each with the memory that it may use.
+    pub(super) comparisons: Mutex<Polled<(usize, Paused)>>,
+    pub(super) forgets: Mutex<Polled<watch::Receiver<Result<Erasing, FsError>>>>,
     pub(super) has_raised_format: AtomicBool,
 }
 
@@ -59,6 +70,8 @@ impl SnapshotState {
             surveyed: Mutex::default(),
             named_bytes: Mutex::default(),
             run_renewed: Mutex::default(),
+            comparisons: Mutex::default(),
+            forgets: Mutex::default(),
             has_raised_format: AtomicBool::new(false),
         }
     }

@@ -63,6 +63,11 @@ impl SpaceState {
                 Err(FsError::NoSpace(_)) if read_only => Err(FsError::NoSpace(
                     "the master's disk is full; free space on that disk".to_owned(),
                 )),
+                Err(FsError::NoSpace(_)) | Ok(SpaceGrant::Retry(FsError::NoSpace(_)))
+                    if may_return && !read_only && grants.shortage.is_advancing(self.now()) =>
+                {
+                    Ok(SpaceGrant::Retry(SpaceGrant::evicting()))
+                }
                 Err(full @ FsError::NoSpace(_)) if may_return => Ok(SpaceGrant::Retry(full)),
                 decided => decided,
             }

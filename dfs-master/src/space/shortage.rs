@@ -7,6 +7,9 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The finding that no space can return holds for this long, unless a file shrinks.
 const HOPELESS_TERM: Duration = Duration::from_secs(10);
 
+/// Each waiting writer asks within this time, and so learns of an advance.
+const ADVANCE_TERM: Duration = Duration::from_secs(5);
+
 /// The state of the writes that do not fit.
 #[derive(Debug, Default)]
 pub struct Shortage {
@@ -15,6 +18,7 @@ pub struct Shortage {
     /// The last removal or truncation.
     freed: Duration,
     hopeless_until: Duration,
+    advancing_until: Duration,
 }
 
 impl Shortage {
@@ -44,6 +48,16 @@ impl Shortage {
     /// Records that space can return.
     pub fn hope(&mut self) {
         self.hopeless_until = Duration::ZERO;
+    }
+
+    /// Records a step of the work that ends in free space, or in the finding that none can return.
+    pub fn note_advance(&mut self, now: Duration) {
+        self.advancing_until = now + ADVANCE_TERM;
+    }
+
+    /// Whether the waiting writes must not give up.
+    pub fn is_advancing(&self, now: Duration) -> bool {
+        now < self.advancing_until
     }
 
     /// Whether a write that does not fit must fail at once.

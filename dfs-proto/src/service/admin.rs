@@ -2,8 +2,8 @@
 //! backups.
 
 use super::{
-    ClusterEvent, ColdRule, ColdSetting, Condition, Erased, Fleet, Hindrances, LastCopies, Leave,
-    Offsite, OffsiteChange, Status, UsagePart, UsageRequest,
+    ClusterEvent, ColdRule, ColdSetting, Condition, DiffPage, DiffRequest, Erased, Erasing, Fleet,
+    Hindrances, LastCopies, Leave, Offsite, OffsiteChange, Status, UsagePart, UsageRequest,
 };
 use crate::{
     activity::Overview,
@@ -276,4 +276,15 @@ pub trait Admin {
 
     /// The members that do not keep up, each with its progress or error. Since revision 10.
     async fn masters_behind() -> Result<Vec<(u32, String)>, FsError>;
+
+    /// Begins or continues a comparison of two instants.
+    async fn diff(asker: Asker, request: DiffRequest) -> Result<DiffPage, FsError>;
+
+    /// Like `erase`, but replies within about a second. Repeat it with the same token until it is done.
+    async fn poll_erase(
+        asker: Asker,
+        subject: Subject,
+        below: Vec<Name>,
+        token: u64,
+    ) -> Result<Erasing, FsError>;
 }

@@ -33,3 +33,11 @@ pub enum SpaceGrant {
     /// The request named no write.
     Noted,
 }
+
+impl SpaceGrant {
+    /// The error of a [`SpaceGrant::Retry`] while an eviction advances, which restarts the client's wait.
+    /// Its text is part of the protocol, because earlier clients could not decode another variant.
+    pub fn evicting() -> FsError {
+        FsError::NoSpace("the minions' disks are full; old contents are giving way".to_owned())
+    }
+}

@@ -1,20 +1,32 @@
 //! Obtains granted space for a write, so that `write` itself reports ENOSPC and EDQUOT.
 
 use crate::{error::Error, file::File, write::Charge};
-use dfs_proto::{error::FsError, extent::FileRange};
+use dfs_proto::{error::FsError, extent::FileRange, session::space::SpaceGrant};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The first and the longest pause while the master waits for space to come back.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
 
-/// The longest that a write waits for space to come back, from the master's first refusal.
+/// The longest that a write waits for space to come back, while no eviction advances.
 const RETURN_WAIT: Duration = Duration::from_secs(60);
 
 /// The longest that pages of a mapping wait for a grant. A lease recall may be waiting for them.
 const MAPPED_WAIT: Duration = Duration::from_millis(200);
 /// Fewer contiguous pages do not wait for space that may come back.
 const MAPPED_BULK_BYTES: u32 = 128 << 10;
+
+/// The time of a write's first refusal, or of the last advance of an eviction.
+#[derive(Default)]
+struct Wait(Option<Instant>);
+
+impl Wait {
+    /// Records a refusal, and returns whether the write fails with it.
+    fn is_over(&mut self, why: &FsError, now: Instant) -> bool {
+        self.0.take_if(|_| *why == SpaceGrant::evicting());
+        now >= *self.0.get_or_insert(now) + RETURN_WAIT
+    }
+}
 
 impl File {
     /// Charges a write against existing credit.
@@ -43,18 +55,20 @@ impl File {
         (until, gives_up): (Instant, &(dyn Fn() -> bool + Sync)),
     ) -> Result<(Charge, bool), Error> {
         self.check_lost()?;
-        let mut last_retry = until - self.core.settings.operation_timeout / 5;
+        // Ahead of the deadline, so that the program sees the reason instead of EIO.
+        let last_retry = until - self.core.settings.operation_timeout / 5;
+        let mut wait = Wait::default();
         let mut pause = BACKOFF.0;
         loop {
             let asked = timeout_at(until, self.ask_space(offset, len)).await;
             match asked.map_err(|_| self.gave_up("a space grant"))?? {
                 Ok(charged) => return Ok(charged),
-                // Ahead of the deadline, so that the program sees the reason instead of EIO.
-                Err(why) if Instant::now() >= last_retry => return Err(why.into()),
+                Err(why) if Instant::now() >= last_retry || wait.is_over(&why, Instant::now()) => {
+                    return Err(why.into());
+                }
                 Err(_) if gives_up() => return Err(Error::Interrupted),
                 Err(_) => sleep(pause).await,
             }
-            last_retry = last_retry.min(Instant::now() + RETURN_WAIT);
             pause = (pause * 2).min(BACKOFF.1);
         }
     }
@@ -117,5 +131,25 @@ impl File {
             self.state.lock().account = Some(admission.account);
             (admission.charge, admission.write_through)
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_waits_as_long_as_an_eviction_advances() {
+        let (mut wait, start) = (Wait::default(), Instant::now());
+        let (full, evicting) = (FsError::NoSpace(String::new()), SpaceGrant::evicting());
+        let answers = [
+            (0, &full),
+            (50, &evicting),
+            (500, &evicting),
+            (559, &full),
+            (560, &full),
+        ];
+        let over = answers.map(|(at, why)| wait.is_over(why, start + Duration::from_secs(at)));
+        assert_eq!(over, [false, false, false, false, true]);
     }
 }

@@ -18,7 +18,7 @@ use dfs_proto::{
     wire::{GROUP_REVISION, Revised},
 };
 use dfs_proto::{
-    service::{Condition, Erased, Fleet, UsagePart, UsageRequest},
+    service::{Condition, DiffPage, DiffRequest, Erased, Erasing, Fleet, UsagePart, UsageRequest},
     wire::{MACHINES_REVISION, PAST_REVISION, SIZE_REVISION, UPKEEP_REVISION},
 };
 use parking_lot::Mutex;
@@ -149,6 +149,16 @@ impl Calls {
                 subject,
                 below,
             } => To::Erase(self.erase(context, asker, subject, below).await),
+            Call::PollErase {
+                asker,
+                subject,
+                below,
+                token,
+            } => To::PollErase(
+                self.poll_erase(context, asker, (subject, below), token)
+                    .await,
+            ),
+            Call::Diff { asker, request } => To::Diff(self.diff(context, asker, request).await),
             Call::CloneTree { asker, request, to } => {
                 To::CloneTree(self.clone_tree(context, asker, request, to).await)
             }
@@ -209,13 +219,17 @@ impl Calls {
         if !self.readable.lock().contains(&subject.directory) {
             return Err(denied());
         }
+        Ok(self.as_peer(stated))
+    }
+
+    fn as_peer(&self, stated: Asker) -> Asker {
         let user = self.peer.user.clone();
         let is_privileged = user.uid == 0;
-        Ok(Asker {
+        Asker {
             user,
             is_privileged,
             ..stated
-        })
+        }
     }
 
     async fn usage(
@@ -309,6 +323,35 @@ impl Calls {
         }
         let asker = self.asker(asker, &subject)?;
         relayed(self.master()?.erase(context, asker, subject, below).await)
+    }
+
+    async fn poll_erase(
+        &self,
+        context: Context,
+        asker: Asker,
+        (subject, below): (Subject, Vec<Name>),
+        token: u64,
+    ) -> Result<Erasing, FsError> {
+        let (asker, master) = (self.asker(asker, &subject)?, self.require(SIZE_REVISION)?);
+        if self.peer.is_read_only {
+            return Err(FsError::ReadOnly("the mount is read-only".to_owned()));
+        }
+        relayed(
+            master
+                .poll_erase(context, asker, subject, below, token)
+                .await,
+        )
+    }
+
+    /// The master checks the whole path for this user.
+    async fn diff(
+        &self,
+        context: Context,
+        asker: Asker,
+        request: DiffRequest,
+    ) -> Result<DiffPage, FsError> {
+        let master = self.require(SIZE_REVISION)?;
+        relayed(master.diff(context, self.as_peer(asker), request).await)
     }
 
     async fn forget(

@@ -36,6 +36,8 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::MastersBehind {}
         | Call::Fleet {}
         | Call::Condition { .. } => Ok(()),
+        // The request names no inode, and its path begins at the client's root.
+        Call::Diff { .. } => Ok(()),
         // The service still checks that the path is absolute.
         Call::Find { path } => {
             let resolved = find(bounds, path);
@@ -50,7 +52,9 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         Call::CloneTree { request, to, .. } => bounds
             .admit(&mut request.subject.directory, Need::Read)
             .and_then(|()| bounds.admit(to, Need::Write)),
-        Call::ForgetAs { subject, .. } | Call::Erase { subject, .. } => bounds
+        Call::ForgetAs { subject, .. }
+        | Call::Erase { subject, .. }
+        | Call::PollErase { subject, .. } => bounds
             .check_writable()
             .and_then(|()| bounds.admit(&mut subject.directory, Need::Read)),
         Call::SetQuota { .. }
@@ -114,6 +118,8 @@ pub(crate) fn admit<'a>(
     | Call::ForgetAs { asker, .. }
     | Call::Erase { asker, .. }
     | Call::Usage { asker, .. }
+    | Call::PollErase { asker, .. }
+    | Call::Diff { asker, .. }
     | Call::CloneTree { asker, .. } = request
     {
         limit(bounds, asker)?;

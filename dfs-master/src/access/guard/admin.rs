@@ -108,6 +108,8 @@ impl Serve for Guarded<AdminService> {
                 | AdminRequest::ForgetAs { .. }
                 | AdminRequest::Erase { .. }
                 | AdminRequest::Usage { .. }
+                | AdminRequest::PollErase { .. }
+                | AdminRequest::Diff { .. }
                 | AdminRequest::CloneTree { .. }
         );
         let rights = (!manages).then(|| guard.access.rights());

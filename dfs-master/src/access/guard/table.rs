@@ -99,7 +99,7 @@ permit! { AdminRequest, AdminResponse,
     [OPEN, ADMIN, MINION] => [Leave, LastCopies],
     [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
     [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],
-    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules, Usage],
+    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules, Usage, Diff, PollErase],
     [OPEN, ADMIN] => [SetCold, Propagated],
 }
 

@@ -147,6 +147,29 @@ mod as_root {
     }
 
     #[test]
+    fn the_largest_file_gives_way_beside_many_old_extents() {
+        use std::os::unix::fs::FileExt;
+        let cluster = on_a_disk(512, "1h");
+        let size = kernel::statfs(cluster.path()).expect("answers").0 / MIB * 6 / 10 * MIB;
+        let spread = fs::File::create(cluster.path().join("spread")).expect("is made");
+        for extent in 1..=40_960 {
+            spread.write_all_at(&[1; 128], extent << 16).expect("fits");
+        }
+        drop(spread);
+        let image = cluster.path().join("image");
+        pattern::write(&image, 0, size).expect("fits");
+        run(&cluster, "dfs snapshot create; rm spread");
+        let shown = "dfs status | grep 'snapshots [45].* MiB of old'";
+        wait::until(PATIENCE, "a survey", || holds(&cluster, shown));
+        pattern::write(&image, 1, size).expect("the old image gives way");
+        run(
+            &cluster,
+            "says 'of /image, for space' dfs status; dfs undo spread; dfs check",
+        );
+        cluster.end();
+    }
+
+    #[test]
     fn old_contents_below_the_floor_stay_and_others_give_way() {
         // The disk has room for 206 MiB.
         let cluster = on_a_disk(320, "1m");

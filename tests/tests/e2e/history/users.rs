@@ -71,6 +71,18 @@ mod as_root {
     }
 
     #[test]
+    fn the_master_compares_for_a_user_in_several_pages() {
+        run(
+            r#"mkdir -p tree/{open,private}; chmod 700 tree/private; dfs snapshot create s
+            seq -f open/%0200g 1000 > $top/names; (cd tree; xargs touch private/SECRET < $top/names)
+            install -o 12 /dev/null $top/calls
+            as 12 strace -o $top/calls -e trace=file dfs diff tree --from s > $top/said 2> $top/errors && false
+            sed 's/^/added    /' $top/names | cmp - $top/said; grep 'tree/private: Permission denied' $top/errors
+            grep tree $top/calls; fails '' grep -e tree/open -e SECRET $top/{calls,errors}"#,
+        );
+    }
+
+    #[test]
     fn a_file_that_was_closed_before_its_end_stays_closed() {
         run(
             r#"install -d -o 12 mine; install -d -m 700 private; mkdir mine/db; echo SECRET | tee mine/moved > mine/db/key

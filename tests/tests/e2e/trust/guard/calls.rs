@@ -174,6 +174,8 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Client, Admin] ColdRules {}
         [Client, Admin] Usage { asker: Asker::privileged(), request: dfs_proto::service::UsageRequest { token: 1, directory: InodeId::ROOT, by_owner: false } }
         [Admin] Propagated {}
+        [Client, Admin] Diff { asker: Asker::privileged(), request: Default::default() }
+        [Client, Admin] PollErase { asker: Asker::privileged(), subject: subject(), below: vec![], token: 1 }
         [Client, Admin] Erase { asker: Asker::privileged(), subject: subject(), below: vec![] }
         [Client, Admin] CloneTree { asker: Asker::privileged(), request: UndoRequest { token: 3, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None }, to: InodeId::ROOT }
         [Client, Admin] ForgetAs { asker: Asker::privileged(), subject: subject(), below: vec![] }

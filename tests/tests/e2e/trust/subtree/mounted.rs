@@ -199,6 +199,8 @@ mod as_root {
             cd all/home; mkdir bob/given; touch bob/given/outside ann/{text,roots}; chmod 600 ann/roots
             chown -R 1000 ann/text bob/given; chown 1000 ann; "$top/dfs" --identity "$admin" snapshot create
             rm bob/given/outside; mv bob/given ann; rm ann/text ann/roots; cd $top
+            [ "$(dfs diff ro --from 0s | xargs)" = 'added given/ removed roots removed text' ]
+            [ "$(dfs diff ro/given --from 0s | xargs)" = 'added ./' ]
             says text dfs history ro; fails '' dfs undo ro/text; fails '' dfs forget ro/text; [ ! -e own/text ]
             says 'no snapshot has' dfs history own/given; fails 'no snapshot has' dfs undo own/given/outside
             dfs undo own/text; [ -e own/text ]; dfs forget own/text
