@@ -1,4 +1,6 @@
 //! Runs the periodic work of all features, in bounded steps and in a fixed order.
+//!
+//! A scan of uncached rows can take long. The work therefore runs in lanes that do not wait for each other.
 
 use super::{stalls::Awake, state::Leader};
 use crate::{
@@ -14,6 +16,7 @@ use crate::{
     trust::renewal,
 };
 use dfs_proto::error::FsError;
+use futures::future::join_all;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
@@ -39,37 +42,76 @@ pub struct Ticks {
 /// The parts of a tick that failed, and why.
 pub type Failed = BTreeMap<&'static str, FsError>;
 
+/// A part of the periodic work.
+#[derive(Clone, Copy)]
+enum Lane {
+    /// Liveness, sessions, keys and checkpoints.
+    Deadlines,
+    /// Blocks and snapshots.
+    Scans,
+    /// Quotas and policies.
+    Counts,
+}
+
+const LANES: [Lane; 3] = [Lane::Deadlines, Lane::Scans, Lane::Counts];
+
+/// Records the result of a part.
+type Note<'a> = &'a mut (dyn FnMut(&'static str, Result<(), FsError>) + Send);
+
 /// Ticks until `shutdown`.
 pub async fn run(leader: Arc<Leader>, shutdown: CancellationToken) {
+    let lanes = LANES.map(|lane| run_lane(&leader, lane, &shutdown));
+    shutdown.run_until_cancelled(join_all(lanes)).await;
+}
+
+async fn run_lane(leader: &Leader, lane: Lane, shutdown: &CancellationToken) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut ticks = Ticks::default();
-    let _watching = ticks.awake.watch(&leader.host.clock);
-    let ticking = async {
-        let mut known = Failed::new();
-        loop {
-            interval.tick().await;
-            let failed = ticks.tick(&leader).await;
-            // A tick that the end of the leadership has overtaken is polled once more, and fails.
-            if shutdown.is_cancelled() {
-                return;
-            }
-            // Log a persistent error only once.
-            for (part, error) in failed
-                .iter()
-                .filter(|(part, error)| known.get(*part) != Some(*error))
-            {
-                tracing::warn!("housekeeping failed and will be retried: {part}: {error}");
-            }
-            known = failed;
+    let (mut ticks, mut known) = (Ticks::default(), Failed::new());
+    let _watching = matches!(lane, Lane::Deadlines).then(|| ticks.awake.watch(&leader.host.clock));
+    loop {
+        interval.tick().await;
+        let failed = ticks.tick_lane(leader, lane).await;
+        // A tick that the end of the leadership has overtaken is polled once more, and fails.
+        if shutdown.is_cancelled() {
+            return;
         }
-    };
-    shutdown.run_until_cancelled(ticking).await;
+        // Log a persistent error only once.
+        for (part, error) in failed
+            .iter()
+            .filter(|(part, error)| known.get(*part) != Some(*error))
+        {
+            tracing::warn!("housekeeping failed and will be retried: {part}: {error}");
+        }
+        known = failed;
+    }
 }
 
 impl Ticks {
-    /// Runs one tick. A failed part is retried in the next tick and does not stop the other parts.
+    /// Runs one tick of each lane.
     pub async fn tick(&mut self, leader: &Leader) -> Failed {
+        let mut failed = Failed::new();
+        for lane in LANES {
+            failed.extend(self.tick_lane(leader, lane).await);
+        }
+        failed
+    }
+
+    /// A failed part is retried in the next tick and does not stop the other parts.
+    async fn tick_lane(&mut self, leader: &Leader, lane: Lane) -> Failed {
+        let mut failed = Failed::new();
+        let mut note = |part, done: Result<(), FsError>| {
+            failed.extend(done.err().map(|error| (part, error)));
+        };
+        match lane {
+            Lane::Deadlines => self.check_deadlines(leader, &mut note).await,
+            Lane::Scans => self.scan(leader, &mut note).await,
+            Lane::Counts => note("counting", count(&leader.space).await),
+        }
+        failed
+    }
+
+    async fn check_deadlines(&mut self, leader: &Leader, note: Note<'_>) {
         let now = leader.now();
         let stalled = self.awake.stalled(now);
         if !stalled.is_zero() {
@@ -77,12 +119,6 @@ impl Ticks {
             leader.minions.roster.lock().discount_stall(stalled, now);
             leader.sessions.table.lock().renew_all(now);
         }
-        let mut failed = Failed::new();
-        let mut note = |part, done: Result<(), FsError>| {
-            if let Err(error) = done {
-                failed.insert(part, error);
-            }
-        };
         let Leader {
             trust,
             sessions,
@@ -90,7 +126,6 @@ impl Ticks {
             standby,
             space,
             repair,
-            snapshots,
             ..
         } = leader;
         note("disk space check", watch_disk(space).await);
@@ -113,6 +148,18 @@ impl Ticks {
         sessions.wait_queues.lock().lapse(now);
         note("ending plain TCP", trust.close_when_joined().await);
         note("format level", leader.bound_commands().await.map(drop));
+        note("key rotation", trust.rotate_if_due(now).await);
+        note("renewal", renewal::note_masters(trust).await);
+        if now.saturating_sub(self.checkpointed) >= CHECKPOINT_INTERVAL {
+            self.checkpointed = now;
+            let done = leader.host.group.checkpoint().await;
+            let done = done.map_err(|error| FsError::Unavailable(error.to_string()));
+            note("checkpoint", done);
+        }
+    }
+
+    async fn scan(&mut self, leader: &Leader, note: Note<'_>) {
+        let (repair, snapshots) = (&leader.repair, &leader.snapshots);
         note("block sealing", self.sealing.step(repair).await);
         note("snapshots", self.schedule.step(snapshots).await);
         // Before the eviction, which waits for conversions.
@@ -120,19 +167,9 @@ impl Ticks {
         note("conversion", advance_conversions(repair).await);
         note("eviction", self.eviction.step(snapshots).await);
         note("garbage collection", collect_garbage(repair).await);
-        note("key rotation", trust.rotate_if_due(now).await);
-        note("renewal", renewal::note_masters(trust).await);
-        note("counting", count(space).await);
         note("compaction", advance_compactions(repair).await);
         note("fragmentation scan", self.fragmentation.step(repair).await);
         note("block survey", survey(repair).await);
         note("re-replication", advance_copies(repair).await);
-        if now.saturating_sub(self.checkpointed) >= CHECKPOINT_INTERVAL {
-            self.checkpointed = now;
-            let done = leader.host.group.checkpoint().await;
-            let done = done.map_err(|error| FsError::Unavailable(error.to_string()));
-            note("checkpoint", done);
-        }
-        failed
     }
 }
