@@ -103,6 +103,7 @@ lacks() {
     done
     needs "RWF_NOWAIT on the build's disk, as in overlayfs" 'test(a_loan_delivers_only_verified_bytes)' \
         reads_without_waiting "${CARGO_TARGET_DIR:-target}/debug/dfs"
+    needs "a TMPDIR on a disk" 'test(slow::uncached::)' test "$(stat -fc %T "${TMPDIR:-/tmp}")" != tmpfs
     needs "restic 0.17 and minio, or micromamba to fetch them" 'test(snapshots::offsite::)' has_offsite_tools
     needs "the history of git, as in a shallow clone" 'test(masters::upgrade::)' scripts/earlier-builds --check
     needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'

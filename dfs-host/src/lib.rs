@@ -16,6 +16,7 @@ pub mod loan;
 pub mod logs;
 pub mod monitor;
 pub mod notify;
+pub mod paging;
 pub mod procfs;
 pub mod progress;
 pub mod report;

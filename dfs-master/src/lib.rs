@@ -21,6 +21,7 @@ pub mod members;
 pub mod metrics;
 pub mod minions;
 pub mod page;
+mod paged;
 pub mod program;
 pub mod raft;
 pub mod recover;

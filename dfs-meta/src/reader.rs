@@ -187,6 +187,15 @@ impl Reader {
         self.logged(|view| lookup::getattr(view, inode))
     }
 
+    /// Brings the rows of inodes into memory.
+    pub fn load_inodes(&self, inodes: impl IntoIterator<Item = InodeId>) -> Result<(), FsError> {
+        let view = self.tables.view();
+        for inode in inodes {
+            view.has::<InodeRow>(inode)?;
+        }
+        Ok(())
+    }
+
     /// Attributes and content, with the first extents.
     pub fn view(&self, inode: InodeId) -> Result<Logged<View>, FsError> {
         self.logged(|view| lookup::view(view, inode))

@@ -113,7 +113,7 @@ const LAYERS: &[(&str, Layers)] = &[
                 0,
                 &[
                     "clock", "disk", "limits", "settings", "logs", "notify", "runtime", "signals",
-                    "boot", "buffers", "folder", "procfs", "progress", "task", "threads",
+                    "boot", "buffers", "folder", "paging", "procfs", "progress", "task", "threads",
                     "version",
                 ],
             ),
@@ -173,7 +173,7 @@ const LAYERS: &[(&str, Layers)] = &[
         "dfs-master",
         // One folder for each layer, so that no two folders import each other.
         &[
-            (0, &["config", "folder", "metrics"]),
+            (0, &["config", "folder", "metrics", "paged"]),
             (1, &["raft"]),
             (2, &["leadership"]),
             (3, &["trust"]),

@@ -7,7 +7,9 @@ use crate::{
     leader::{Leader, ticks},
     leadership::{Leadership, Proposer, unexpected},
     members::{self, Member},
+    paged,
     raft::Term,
+    sessions::Sessions,
     snapshots::resume_undo,
     standby::inquire_of_silent,
     trust::{HEARTBEAT_MAX, renewal, resume},
@@ -84,6 +86,7 @@ pub(super) async fn begin(
         }
     }
     founded.map_or(Ok(()), |home| folder::made(&*host.disk, home))?;
+    paged::preload(&host.group.reader(), Sessions::load).await;
     let leadership = Leadership::new(host.clone(), term, proposer, epoch, since)?;
     host.group
         .peers

@@ -1,10 +1,10 @@
 //! The part of a leader that all features share: the log, the tables and the ids of one epoch.
 
 use super::{host::Host, ids::Ids, positions::LogPositions, proposer::Proposer};
-use crate::raft::Term;
+use crate::{paged, raft::Term};
 use dfs_host::threads;
 use dfs_meta::{
-    command::{Act, Outcome},
+    command::{Act, Command, Outcome},
     reader::{Reader, Recovered},
 };
 use dfs_proto::{error::FsError, timing::Timing};
@@ -94,10 +94,32 @@ impl Leadership {
 
     /// Proposes one of the leader's own acts, and turns a refusal into an error.
     pub async fn act(&self, act: Act) -> Result<Outcome, FsError> {
+        let act = match act {
+            // These read rows that their proposer has not read.
+            Act::Count { .. }
+            | Act::CollectGarbage { .. }
+            | Act::Punch { .. }
+            | Act::Compaction { .. }
+            | Act::History(_) => self.rehearsed(act).await?,
+            act => act,
+        };
         match self.proposer.propose(act).await? {
             (_, Outcome::Refused(error)) => Err(error),
             (_, outcome) => Ok(outcome),
         }
+    }
+
+    /// Returns an act after its [`paged::rehearse`].
+    pub(crate) async fn rehearsed(&self, act: Act) -> Result<Act, FsError> {
+        let command = Command {
+            now: self.proposer.now(),
+            act,
+        };
+        let rehearsal = move |reader: &Reader| {
+            paged::rehearse(reader, &command);
+            command.act
+        };
+        paged::aside(&self.reader, rehearsal).await
     }
 
     /// Waits until all applied entries are synced. After an error the caller must issue no orders.

@@ -3,16 +3,13 @@
 use super::{find, list::LAG_MAX};
 use crate::leader::Leader;
 use dfs_host::report::{count, shell_word};
-use dfs_meta::{cold::forms, tables::rows::ReplicaHealth};
+use dfs_meta::tables::rows::ReplicaHealth;
 use dfs_proto::{
     error::FsError,
     id::{BlockId, MinionId},
     service::{Hindrances, MachineStatus},
 };
 use std::{collections::BTreeSet, time::Duration};
-
-/// Blocks examined between two yields.
-const PAGE: usize = 1024;
 
 /// A minion whose write has waited this long has a hanging disk.
 pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(10);
@@ -120,13 +117,13 @@ async fn count_copies(
         .all(|minion| leader.minions.roster.lock().drains(*minion));
     let (mut after, mut short, mut single) = (BlockId(0), 0, 0);
     loop {
-        let page = forms(&leader.reader.view_tables(), after, PAGE)?;
+        let page = leader.repair.forms_after(after).await?;
         let Some(last) = page.last() else { break };
         after = last.block;
         for form in &page {
-            let mut held = form
-                .files()
-                .filter(|(.., health)| *health != ReplicaHealth::Lost);
+            let is_held = form.files().any(|(_, minion, health)| {
+                health != ReplicaHealth::Lost && machine.minions.contains(&minion)
+            });
             let is_good = |file, minion| {
                 serving.contains(&minion) && !leader.repair.replicas.is_damaged(file, minion)
             };
@@ -134,8 +131,8 @@ async fn count_copies(
             let needed = wanted.saturating_sub(1).min(usual.least as usize).max(1);
             if !(is_forced && wanted == 1)
                 && form.copies(is_good) < needed
-                && held.any(|(_, minion, _)| machine.minions.contains(&minion))
-                && leader.reader.is_used(form.block)?
+                && is_held
+                && leader.repair.is_used(form.block).await?
             {
                 short += 1;
                 single += u64::from(wanted == 1 && !drains);

@@ -7,9 +7,10 @@ use super::{
         membership_of, our_index, place, position, stored_members,
     },
 };
-use dfs_host::threads;
+use crate::paged;
+use dfs_host::{paging, task, threads};
 use dfs_meta::{
-    apply::Machine,
+    apply::{Machine, Prepared},
     command::{Command, Position},
     reader::{Image, Reader},
 };
@@ -31,6 +32,8 @@ use tokio_util::sync::DropGuard;
 const DIGEST_ENTRIES: u64 = 64;
 /// Maximum digests retained.
 const DIGESTS_MAX: usize = 128;
+/// The entries of a backlog whose rows are read at once.
+const AHEAD_ENTRIES: u64 = 16;
 
 /// An image of the tables with its position.
 pub(super) type TakenImage = Snapshot<LeaderId<u64, u32>, Members, Image>;
@@ -41,6 +44,8 @@ pub(super) struct Tables {
     shared: Arc<Shared>,
     applied: Option<Place>,
     membership: Option<(Place, Vec<u8>)>,
+    /// The last entry whose rows were requested ahead.
+    requested: u64,
     /// Signals that this applier has ended, which `Raft::shutdown` does not wait for.
     _alive: DropGuard,
 }
@@ -55,6 +60,7 @@ impl Tables {
             shared,
             applied,
             membership: membership.flatten(),
+            requested: 0,
             _alive: alive,
         };
         tables.publish_membership()?;
@@ -73,6 +79,30 @@ impl Tables {
         self.shared.peers.history.lock().chapters =
             row.map_err(io::Error::other)?.unwrap_or_default().0;
         Ok(())
+    }
+
+    /// Requests the rows of the entries after `index`. The leader has read them for many sessions at
+    /// once, so a follower that reads one at a time would fall behind.
+    fn read_ahead(&mut self, index: u64) {
+        for (entry, _) in &*self.shared.recent.lock() {
+            let ahead = our_index(entry.log_id.index);
+            if ahead > index + AHEAD_ENTRIES {
+                break;
+            }
+            if let EntryPayload::Normal(packet) = &entry.payload
+                && ahead > index.max(self.requested)
+            {
+                self.requested = ahead;
+                let (reader, commands) = (self.shared.reader.clone(), Arc::clone(&packet.commands));
+                let read = move |reader: &Reader| {
+                    if reader.applied() < ahead {
+                        // The applier reports any error.
+                        let _ = reader.rehearse(&commands);
+                    }
+                };
+                task::spawn(async move { paged::aside(&reader, read).await });
+            }
+        }
     }
 
     /// Records an applied entry, and drops the cached entries that the files can supply.
@@ -101,6 +131,19 @@ impl Tables {
             .is_some()
         {}
     }
+}
+
+/// Computes the effects of an entry. Unlike a query, this never queues behind other reads.
+async fn prepare(
+    reader: &Reader,
+    to: Position,
+    commands: &Arc<Vec<Command>>,
+) -> io::Result<Prepared> {
+    if let Some(prepared) = paged::if_cached(|| reader.prepare(to.clone(), commands)) {
+        return Ok(prepared);
+    }
+    let (reader, commands) = (reader.clone(), Arc::clone(commands));
+    threads::blocking(move || reader.prepare(to, &commands)).await
 }
 
 fn image(reader: &Reader) -> io::Result<TakenImage> {
@@ -137,11 +180,10 @@ impl RaftStateMachine<TypeConfig> for Tables {
             let at = place(&entry.log_id);
             if let EntryPayload::Membership(members) = &entry.payload {
                 self.membership = Some((at, encode(members)?));
-                self.publish_membership()?;
             }
             let commands = match &entry.payload {
-                EntryPayload::Normal(packet) => packet.commands.as_slice(),
-                EntryPayload::Blank | EntryPayload::Membership(_) => &[],
+                EntryPayload::Normal(packet) => Arc::clone(&packet.commands),
+                EntryPayload::Blank | EntryPayload::Membership(_) => Arc::default(),
             };
             let to = position(at, self.membership.as_ref())?;
             if self.shared.reader.is_overfull() {
@@ -149,14 +191,21 @@ impl RaftStateMachine<TypeConfig> for Tables {
                 let reader = self.shared.reader.clone();
                 threads::blocking(move || reader.await_checkpoint()).await?;
             }
+            if responder.is_none() && paging::is_active() {
+                self.read_ahead(at.index);
+            }
+            let prepared = prepare(&self.shared.reader, to, &commands).await?;
+            if matches!(entry.payload, EntryPayload::Membership(_)) {
+                self.publish_membership()?;
+            }
             let outcomes = {
                 let mut machine = self.shared.machine.lock();
                 // A master that cannot apply its log must not continue.
-                let outcomes = machine.apply(to, commands).map_err(|damage| {
+                let outcomes = machine.publish(prepared).map_err(|damage| {
                     self.shared.journal.fail(&damage.to_string());
                     io::Error::other(damage)
                 })?;
-                self.advance(&mut machine, at.index, commands);
+                self.advance(&mut machine, at.index, &commands);
                 outcomes
             };
             self.applied = Some(at);

@@ -6,6 +6,7 @@ use super::{
     state::Repair,
 };
 use crate::minions::{Member, Wish, choose};
+use crate::paged;
 use dfs_meta::{
     cold::form,
     command::{Act, CompactionStep, Outcome, UseId},
@@ -53,7 +54,7 @@ pub(super) async fn begin(
         Ok(by) => by,
         Err(begun) => return Ok(begun),
     };
-    let sources = repair.reader.alive(source)?;
+    let sources = paged::query(&repair.reader, move |reader| reader.alive(source)).await?;
     let has =
         form(&repair.reader.view_tables(), source)?.map_or(0, |form| form.copies(|_, _| true));
     // A wide stripe survives one loss more than the copies that its files want.
@@ -82,7 +83,7 @@ pub(super) async fn defragment(
     if !repair.jobs.lock().may_compact(source, now) {
         return Ok(Begun::NotNow);
     }
-    let Some(cut) = repair.reader.cut(source)? else {
+    let Some(cut) = paged::query(&repair.reader, move |reader| reader.cut(source)).await? else {
         return Ok(Begun::NotNow);
     };
     if !repair.jobs.lock().may_defragment(cut.inode, now) {
@@ -92,6 +93,9 @@ pub(super) async fn defragment(
         Ok(by) => by,
         Err(begun) => return Ok(begun),
     };
+    repair
+        .preload(cut.extents.iter().map(|extent| extent.block).collect())
+        .await;
     let mut rows = BTreeMap::new();
     for extent in &cut.extents {
         if let Entry::Vacant(entry) = rows.entry(extent.block) {

@@ -7,6 +7,7 @@ use super::{
     garbage::grace_ago,
     state::{PAGE, Repair},
 };
+use crate::paged;
 use dfs_meta::{
     command::Act,
     reader::{BlockRow, is_due},
@@ -37,7 +38,8 @@ impl Fragmentation {
             return Ok(());
         };
         let after = self.after.take().unwrap_or(BlockId(0));
-        let page = repair.reader.fragmented(after, PAGE)?;
+        let page =
+            paged::query(&repair.reader, move |reader| reader.fragmented(after, PAGE)).await?;
         let due = page.iter().filter(|(_, since, _)| is_due(*since, moments));
         let due: Vec<_> = due.take(EXAMINED_MAX).collect();
         // The next tick resumes after the last block examined.
@@ -45,6 +47,9 @@ impl Fragmentation {
             true => due.last().map(|(block, ..)| *block),
             false => (page.last().filter(|_| page.len() == PAGE)).map(|(block, ..)| *block),
         };
+        repair
+            .preload(due.iter().map(|(block, ..)| *block).collect())
+            .await;
         let (mut judged, mut decided) = (Vec::new(), Vec::new());
         for (block, _, is_decided) in due {
             let row = repair.reader.block(*block)?;
@@ -73,7 +78,11 @@ impl Fragmentation {
 
 /// Tries to compact the block or defragment its file. Returns whether that is running or pending.
 async fn is_compacted(repair: &Repair, block: BlockId, row: &BlockRow) -> Result<bool, FsError> {
-    let begun = match repair.reader.is_wasteful(block, row)? {
+    let own = row.clone();
+    let is_wasteful = paged::query(&repair.reader, move |reader| {
+        reader.is_wasteful(block, &own)
+    });
+    let begun = match is_wasteful.await? {
         true => compaction::begin(repair, block, row).await?,
         false if row.stripe().is_some() => return Ok(false),
         false => compaction::defragment(repair, block, row).await?,
@@ -85,6 +94,9 @@ async fn is_compacted(repair: &Repair, block: BlockId, row: &BlockRow) -> Result
 async fn order(repair: &Repair, decided: Vec<BlockId>) -> Result<(), FsError> {
     if decided.is_empty() {
         return Ok(());
+    }
+    for &block in &decided {
+        paged::preload(&repair.reader, move |reader| reader.holes(block)).await;
     }
     // Orders may depend only on log entries that are synced and in a standby copy.
     repair.settled().await?;

@@ -1,9 +1,10 @@
 //! Collects unreferenced blocks after a grace period, and orders their replicas dropped (D5, N10).
 
 use super::state::{PAGE, Repair, STEPS_MAX};
+use crate::paged;
 use dfs_meta::{
     command::{Act, Outcome, ReplicaNews},
-    reader::{BlockState, ReplicaHealth, is_due},
+    reader::{BlockState, Reader, ReplicaHealth, is_due},
 };
 use dfs_proto::{
     error::FsError,
@@ -41,8 +42,10 @@ pub(crate) async fn collect_garbage(repair: &Repair) -> Result<(), FsError> {
     let Some((before, now)) = grace_ago(repair) else {
         return drop_decided(repair).await;
     };
+    let has_work =
+        move |reader: &Reader| Ok(has_due(reader, (before, now))? || reader.has_garbage_rows()?);
     for _ in 0..STEPS_MAX {
-        if !has_due(repair, (before, now))? && !repair.reader.has_garbage_rows()? {
+        if !paged::query(&repair.reader, has_work).await? {
             break;
         }
         let blocks_max = GARBAGE_BLOCKS_MAX;
@@ -61,10 +64,10 @@ pub(crate) async fn collect_garbage(repair: &Repair) -> Result<(), FsError> {
 
 /// Whether an undecided block has been unused for long enough. Decided blocks stay in the same list
 /// until their minions drop them.
-fn has_due(repair: &Repair, moments: (Timestamp, Timestamp)) -> Result<bool, FsError> {
+fn has_due(reader: &Reader, moments: (Timestamp, Timestamp)) -> Result<bool, FsError> {
     let mut after = BlockId(0);
     for _ in 0..STEPS_MAX {
-        let page = repair.reader.unused(after, PAGE)?;
+        let page = reader.unused(after, PAGE)?;
         let Some((last, _, _)) = page.last() else {
             break;
         };
@@ -81,15 +84,19 @@ fn has_due(repair: &Repair, moments: (Timestamp, Timestamp)) -> Result<bool, FsE
 /// lost replicas on absent ones: a returning minion gets its drop orders then.
 async fn drop_decided(repair: &Repair) -> Result<(), FsError> {
     let mut after = BlockId(0);
-    let mut settled = false;
     let mut dropped = Vec::new();
     for _ in 0..STEPS_MAX {
-        let page = repair.reader.unused(after, PAGE)?;
+        let page = paged::query(&repair.reader, move |reader| reader.unused(after, PAGE)).await?;
         let Some((last, _, _)) = page.last() else {
             break;
         };
         after = *last;
-        for (block, _, _) in page.iter().filter(|(_, _, decided)| *decided) {
+        let decided = page.iter().filter(|(_, _, decided)| *decided);
+        let decided = Vec::from_iter(decided.map(|(block, ..)| *block));
+        repair.preload(decided.clone()).await;
+        // A later page may hold decisions that were applied during these waits.
+        let mut settled = false;
+        for block in &decided {
             if !settled {
                 repair.settled().await?;
                 if !repair.standby.wait_for_standby().await {

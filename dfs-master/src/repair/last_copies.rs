@@ -2,14 +2,10 @@
 //!
 //! A lost or damaged replica counts as a copy, because its disk may return or its other pieces be intact.
 
-use super::state::{PAGE, Repair};
-use crate::{leadership::paths, minions::Member};
+use super::state::Repair;
+use crate::{leadership::paths, minions::Member, paged};
 use dfs_host::report::{last_copies_lines, printable};
-use dfs_meta::{
-    cold::{Form, forms},
-    history::space::path_of,
-    reader::ReplicaHealth,
-};
+use dfs_meta::{cold::Form, history::space::path_of, reader::ReplicaHealth};
 use dfs_proto::{
     error::FsError,
     id::{BlockId, InodeId, MinionId},
@@ -102,11 +98,11 @@ async fn scan(
 ) -> Result<LastCopies, FsError> {
     let (mut after, mut blocks, mut files) = (BlockId(0), 0, BTreeSet::new());
     loop {
-        let page = forms(&repair.reader.view_tables(), after, PAGE)?;
+        let page = repair.forms_after(after).await?;
         let Some(last) = page.last() else { break };
         after = last.block;
         for one in &page {
-            if depends_on(repair, one, minions, stay) && repair.reader.is_used(one.block)? {
+            if depends_on(repair, one, minions, stay) && repair.is_used(one.block).await? {
                 blocks += 1;
                 if files.len() <= FILES_MAX {
                     files.extend(repair.reader.users(one.block, EXTENTS_MAX)?);
@@ -132,7 +128,12 @@ async fn names(repair: &Repair, files: Vec<InodeId>) -> Result<Vec<String>, FsEr
         // The scan misses new and removed files.
         let path = match stored.get(&inode) {
             Some(path) => Some(path.clone()),
-            None => path_of(&repair.reader.view_tables(), inode, NAMES_MAX)?,
+            None => {
+                paged::query(&repair.reader, move |reader| {
+                    Ok(path_of(&reader.view_tables(), inode, NAMES_MAX)?)
+                })
+                .await?
+            }
         };
         let name = path.map_or(format!("inode {inode}"), |path| printable(&path));
         let row = repair.reader.getattr(inode);

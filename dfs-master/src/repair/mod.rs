@@ -8,6 +8,7 @@ mod garbage;
 mod jobs;
 pub(crate) mod last_copies;
 pub(crate) mod policies;
+mod preload;
 mod replica_plan;
 mod replicas;
 mod replicate;

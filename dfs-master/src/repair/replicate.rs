@@ -6,10 +6,12 @@ use super::{
     state::{PAGE, Repair, STEPS_MAX},
     survey::Use,
 };
+use crate::paged;
+use dfs_host::paging;
 use dfs_meta::{
     cold::{Form, form, forms},
     command::{Act, ReplicaNews},
-    reader::BlockRow,
+    reader::{BlockRow, Reader},
 };
 use dfs_proto::{
     error::FsError,
@@ -168,6 +170,7 @@ pub(crate) async fn advance_copies(repair: &Repair) -> Result<(), FsError> {
     if next.is_empty() {
         return Ok(());
     }
+    repair.preload(next.clone()).await;
     let inputs = PlacementInputs::of(repair)?;
     let mut settled = false;
     for block in next {
@@ -227,13 +230,55 @@ fn order(
     repair.jobs.lock().order_copy(block, to, task, repair.now());
 }
 
+/// Preloads the survey's next pages, and returns their number. A block that lacks copies needs a
+/// read of its own, so a leader that is paging takes fewer of those.
+async fn preload_survey(repair: &Repair) -> Result<usize, FsError> {
+    let from = repair.replicas.survey.lock().after.unwrap_or(BlockId(0));
+    let usual = repair.minions.copies(None).wanted as usize;
+    let (alive, stay) = {
+        let roster = repair.minions.roster.lock();
+        let alive = roster
+            .iter()
+            .map(|(minion, _)| minion)
+            .filter(|one| roster.is_alive(*one));
+        (Vec::from_iter(alive), roster.staying())
+    };
+    let lacking_max = if paging::is_active() {
+        EXAMINED_MAX
+    } else {
+        usize::MAX
+    };
+    let read = move |reader: &Reader| {
+        let (mut after, mut lacking) = (from, 0);
+        for pages in 1..=STEPS_MAX {
+            let page = forms(&reader.view_tables(), after, PAGE)?;
+            let Some(last) = page.last() else { break };
+            after = last.block;
+            for form in &page {
+                if form.copies(|_, minion| alive.contains(&minion))
+                    < form.row.wants.copies(usual, stay)
+                {
+                    reader.is_used(form.block)?;
+                    lacking += 1;
+                }
+            }
+            if lacking > lacking_max {
+                return Ok(pages);
+            }
+        }
+        Ok(STEPS_MAX)
+    };
+    paged::query(&repair.reader, read).await
+}
+
 /// Counts the replicas of the next blocks, and plans the steps that they need.
 pub(crate) async fn survey(repair: &Repair) -> Result<(), FsError> {
+    let pages = preload_survey(repair).await?;
     let inputs = PlacementInputs::of(repair)?;
     let stay = repair.minions.roster.lock().staying();
     let copies = (inputs.for_copies.1.copies, stay);
     let mut found = Found::default();
-    for _ in 0..STEPS_MAX {
+    for _ in 0..pages {
         let after = repair.replicas.survey.lock().after.unwrap_or(BlockId(0));
         let page = forms(&repair.reader.view_tables(), after, PAGE)?;
         let liveness: BTreeMap<_, _> = {

@@ -6,6 +6,7 @@ use super::{
     jobs::FollowUp,
     state::{PAGE, Repair},
 };
+use crate::paged;
 use dfs_meta::{
     cold::form,
     command::ReplicaNews,
@@ -212,6 +213,7 @@ impl Repair {
         cold::reports::find_missing(self, minion, (from, to), named, news).await?;
         let mut after = from;
         loop {
+            paged::preload(&self.reader, move |reader| reader.blocks(after, PAGE)).await;
             let page = self.reader.blocks(after, PAGE)?;
             let Some((last, _)) = page.last() else {
                 return Ok(());

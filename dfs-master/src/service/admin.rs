@@ -2,6 +2,7 @@
 
 use super::overview::AdminService;
 use crate::machines::{self, absence, mounts};
+use crate::paged;
 use crate::{
     activity::overview,
     fsck::{blocks, tables},
@@ -74,19 +75,21 @@ impl Admin for AdminService {
         if path.first() != Some(&b'/') {
             return Err(FsError::Invalid("the path must begin with /".to_owned()));
         }
-        let reader = &self.leader.reader;
-        let mut attr = reader.getattr(InodeId::ROOT)?.answer;
-        for part in path
-            .split(|byte| *byte == b'/')
-            .filter(|part| !part.is_empty())
-        {
-            attr = match part {
-                b"." => attr,
-                b".." => reader.parent(attr.inode)?.answer,
-                name => reader.lookup(attr.inode, &Name::new(name)?)?.answer,
-            };
-        }
-        Ok(attr)
+        paged::query(&self.leader.reader, move |reader| {
+            let mut attr = reader.getattr(InodeId::ROOT)?.answer;
+            for part in path
+                .split(|byte| *byte == b'/')
+                .filter(|part| !part.is_empty())
+            {
+                attr = match part {
+                    b"." => attr,
+                    b".." => reader.parent(attr.inode)?.answer,
+                    name => reader.lookup(attr.inode, &Name::new(name)?)?.answer,
+                };
+            }
+            Ok(attr)
+        })
+        .await
     }
 
     async fn list(
@@ -97,10 +100,10 @@ impl Admin for AdminService {
         limit: u32,
     ) -> Result<Listing, FsError> {
         let limit = limit.min(ENTRIES_PER_ANSWER_MAX);
-        self.leader
-            .reader
-            .readdir(inode, after, limit, true, |_| false)
-            .map(|logged| logged.answer)
+        paged::query(&self.leader.reader, move |reader| {
+            Ok(reader.readdir(inode, after, limit, true, |_| false)?.answer)
+        })
+        .await
     }
 
     async fn layout(
@@ -109,22 +112,20 @@ impl Admin for AdminService {
         inode: InodeId,
         from: u64,
     ) -> Result<Option<Layout>, FsError> {
-        let view = self.leader.reader.view(inode)?.answer;
-        match view.content {
-            Content::Inline(_) => Ok(None),
-            Content::Extents(_) => self
-                .leader
-                .reader
-                .locate(inode, from)
-                .map(|logged| Some(logged.answer)),
-        }
+        paged::query(&self.leader.reader, move |reader| {
+            match reader.view(inode)?.answer.content {
+                Content::Inline(_) => Ok(None),
+                Content::Extents(_) => Ok(Some(reader.locate(inode, from)?.answer)),
+            }
+        })
+        .await
     }
 
     async fn target(self, _: Context, inode: InodeId) -> Result<Bytes, FsError> {
-        self.leader
-            .reader
-            .readlink(inode)
-            .map(|logged| logged.answer)
+        paged::query(&self.leader.reader, move |reader| {
+            Ok(reader.readlink(inode)?.answer)
+        })
+        .await
     }
 
     async fn set_quota(

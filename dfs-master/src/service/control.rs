@@ -175,6 +175,14 @@ impl Control for ControlService {
             revocations: _,
             activity,
         } = heartbeat;
+        let named = finished
+            .iter()
+            .map(|one| one.block)
+            .chain(changed.iter().map(|held| held.block));
+        leader
+            .repair
+            .preload(named.chain(lost.iter().copied()).collect())
+            .await;
         let volumes = volumes.into_iter().collect();
         leader.space.withhold_own_space(&mut disks, &volumes);
         let heard = {
@@ -252,6 +260,7 @@ impl Control for ControlService {
         minion: MinionId,
         subject: BlockId,
     ) -> Result<Option<StripePlan>, FsError> {
+        self.leader.repair.preload(vec![subject]).await;
         cold::requests::plan(&self.leader.repair, minion, subject)
     }
 
@@ -278,6 +287,10 @@ impl Control for ControlService {
             mut replicas,
         } = report;
         let leader = &self.leader;
+        leader
+            .repair
+            .preload(replicas.iter().map(|held| held.block).collect())
+            .await;
         let now = leader.now();
         if !leader
             .minions

@@ -1,6 +1,6 @@
 //! The master's RPC service for clients: sessions, events, metadata reads and changes.
 
-use super::caller::MasterService;
+use super::{caller::MasterService, preload::HOLDINGS_MAX};
 use crate::{
     leadership::MACHINES_LEVEL,
     minions::limits,
@@ -40,8 +40,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum attempts of a listing whose files have active writers.
 const SHARE_ROUNDS: u32 = 3;
-/// Maximum inodes in one page of holdings.
-const HOLDINGS_MAX: usize = 4096;
 
 fn unfinished(error: JoinError) -> FsError {
     FsError::Unavailable(format!("a change was not finished: {error}"))

@@ -11,6 +11,7 @@ mod locator;
 mod master;
 mod overview;
 mod past;
+mod preload;
 pub(crate) mod verdict;
 mod write_behind;
 
@@ -19,3 +20,4 @@ pub use control::ControlService;
 pub use overview::AdminService;
 
 pub use locator::LocatorService;
+pub(crate) use preload::preloaded;

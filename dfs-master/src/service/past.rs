@@ -1,7 +1,7 @@
 //! The clients' calls about snapshots.
 
 use super::caller::MasterService;
-use crate::snapshots::pins;
+use crate::{paged, snapshots::pins};
 use dfs_meta::history::read;
 use dfs_proto::{
     change::Logged,
@@ -42,9 +42,11 @@ impl MasterService {
         {
             let (mut counted, mut from) = (read::stored_in(layout), layout.until);
             while from < u64::MAX {
-                let tables = || self.leader.reader.view_tables();
-                let (bytes, until) =
-                    read::count(&tables(), request.snapshot, view.attr.inode, from)?;
+                let (snapshot, inode) = (request.snapshot, view.attr.inode);
+                let (bytes, until) = paged::query(&self.leader.reader, move |reader| {
+                    read::count(&reader.view_tables(), snapshot, inode, from)
+                })
+                .await?;
                 (counted, from) = (counted + bytes, until);
                 tokio::task::yield_now().await;
             }

@@ -4,6 +4,7 @@
 //! takes that file's locks at once.
 
 use super::state::Sessions;
+use crate::paged;
 use dfs_meta::{command::Act, tables::rows::SessionRow};
 use dfs_proto::{
     error::FsError,
@@ -52,7 +53,10 @@ pub(crate) async fn expire(
             .any(|(id, new)| id > session && replaces(new, row))
         {
             "was replaced by a new start of its client"
-        } else if is_short && holds_removed_files(sessions, *session)? {
+        } else if is_short
+            && holds_removed_files(sessions, *session).await?
+            && table.lock().is_suspended(*session)
+        {
             "held removed files while space was short"
         } else {
             continue;
@@ -86,14 +90,17 @@ fn replaces(new: &SessionRow, old: &SessionRow) -> bool {
     is_same && !old.host.is_empty() && !new.ended && !new.dormant
 }
 
-fn holds_removed_files(sessions: &Sessions, session: SessionId) -> Result<bool, FsError> {
-    for inode in sessions.reader.opens(session, InodeId(0), usize::MAX)? {
-        let attr = sessions.reader.getattr(inode)?.answer;
-        if attr.links == 0 && attr.stored > 0 {
-            return Ok(true);
+async fn holds_removed_files(sessions: &Sessions, session: SessionId) -> Result<bool, FsError> {
+    paged::query(&sessions.reader, move |reader| {
+        for inode in reader.opens(session, InodeId(0), usize::MAX)? {
+            let attr = reader.getattr(inode)?.answer;
+            if attr.links == 0 && attr.stored > 0 {
+                return Ok(true);
+            }
         }
-    }
-    Ok(false)
+        Ok(false)
+    })
+    .await
 }
 
 /// Sessions that are open in the tables but have no session entry, and since when.

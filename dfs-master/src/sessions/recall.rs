@@ -14,6 +14,7 @@ use super::{
     state::Sessions,
 };
 use crate::leadership::{Proposal, Proposed};
+use dfs_host::paging;
 use dfs_meta::command::{Act, Outcome};
 use dfs_proto::{
     attr::FileKind,
@@ -105,6 +106,10 @@ impl Sessions {
         act: Act,
         changed: impl Fn() -> Result<Vec<(InodeId, Option<Name>)>, FsError>,
     ) -> Result<(), FsError> {
+        let act = match paging::is_active() {
+            true => self.rehearsed(act).await?,
+            false => act,
+        };
         let recalled = self.recall_all(session, changed).await?;
         let submitted = self.proposer.submit(act).await;
         let pending = submitted.inspect_err(|_| {

@@ -58,6 +58,16 @@ pub struct Sessions {
 derefs_to_leadership!(Sessions);
 
 impl Sessions {
+    /// Reads the rows that [`Sessions::inherit`] will need.
+    pub(crate) fn load(reader: &Reader) -> Result<(), FsError> {
+        for (session, row) in reader.sessions(SessionId(0), usize::MAX)? {
+            if !row.ended {
+                reader.load_inodes(deferring(reader, session)?)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Inherits the live sessions of earlier epochs from the tables.
     pub(crate) fn inherit(leadership: &Arc<Leadership>) -> Result<Sessions, FsError> {
         let (reader, epoch, now) = (&leadership.reader, leadership.ids.epoch(), leadership.now());
@@ -165,6 +175,21 @@ fn restore_write_leases(
     session: SessionId,
     now: Duration,
 ) -> Result<(), FsError> {
+    let view = reader.view_tables();
+    for inode in deferring(reader, session)? {
+        // Another session's open has recalled the lease. That session may have to commit first.
+        if view
+            .row::<InodeRow>(inode)?
+            .is_some_and(|row| row.opens == 1)
+        {
+            leases.claim_new(session, inode, now);
+        }
+    }
+    Ok(())
+}
+
+/// The open inodes whose changes a session may defer.
+fn deferring(reader: &Reader, session: SessionId) -> Result<Vec<InodeId>, FsError> {
     let (view, mut deferring) = (reader.view_tables(), Vec::new());
     view.each(
         all::opens(session).prefix(),
@@ -176,14 +201,5 @@ fn restore_write_leases(
             ControlFlow::Continue(())
         },
     )?;
-    for inode in deferring {
-        // Another session's open has recalled the lease. That session may have to commit first.
-        if view
-            .row::<InodeRow>(inode)?
-            .is_some_and(|row| row.opens == 1)
-        {
-            leases.claim_new(session, inode, now);
-        }
-    }
-    Ok(())
+    Ok(deferring)
 }

@@ -77,6 +77,10 @@ pub(crate) fn run(seed: u64, masters: usize, kind: Kind) -> Report {
     watch_panics();
     let minions = MINIONS[usize::try_from(seed / 4 % 6).expect("is small")];
     let mut run = Run::new(masters, minions, kind);
+    if seed.is_multiple_of(3) {
+        // The masters' reads of stored rows are interrupted, and wait for the disk (M21).
+        dfs_host::paging::simulate(|| machine::roll().is_multiple_of(8));
+    }
     let mut faults = Faults::new(Rc::clone(&run.world), minions);
     run.sim
         .client("administrator", stripes::administer(Rc::clone(&run.world)));

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     access::{confine, counted},
-    service::MasterService,
+    service::{MasterService, preloaded},
     trust::capability,
 };
 use dfs_host::monitor::Operation;
@@ -16,7 +16,7 @@ use dfs_proto::{
     service::{Master, MasterRequest, MasterResponse, Rights},
 };
 use dfs_trust::{IdentityId, Role};
-use std::time::Duration;
+use std::{io, time::Duration};
 use tarpc::{ServerError, context::Context, server::Serve};
 use tokio::sync::MutexGuard;
 
@@ -34,11 +34,7 @@ impl Serve for Guarded<MasterService> {
     type Req = MasterRequest;
     type Resp = MasterResponse;
 
-    async fn serve(
-        self,
-        context: Context,
-        mut request: Self::Req,
-    ) -> Result<Self::Resp, ServerError> {
+    async fn serve(self, context: Context, request: Self::Req) -> Result<Self::Resp, ServerError> {
         let Guarded { guard, service } = self;
         if let Err(error) = guard.permit(&request) {
             return Ok(request.refuse(error));
@@ -52,6 +48,11 @@ impl Serve for Guarded<MasterService> {
             }
             metrics.calls.add(session, verb.name());
         }
+        let interrupted =
+            |error: FsError| ServerError::new(io::ErrorKind::Interrupted, error.to_string());
+        let mut request = preloaded(&guard.leader, request)
+            .await
+            .map_err(interrupted)?;
         let rights = guard.access.rights();
         let confined = match confine::admit_master(&guard.leader, rights, &mut request) {
             Ok(confined) => confined,

@@ -5,6 +5,7 @@ use super::{
     plan::Step,
     state::{Census, Reason},
 };
+use crate::paged;
 use crate::repair::{
     replica_plan::RepairMinion,
     state::{PAGE, Repair},
@@ -45,6 +46,8 @@ const WIDENING_DELAY: Duration = Duration::from_secs(24 * 3600);
 const BLOCK_BYTES_MIN: [u64; 2] = [1 << 20, 4 << 10];
 /// The rows of the directories with a rule that one tick reads.
 const WALKED_ROWS: usize = 8192;
+/// The time for which one tick's scan waits for the disk. The next tick continues it.
+const PRELOADING_MAX: Duration = Duration::from_millis(100);
 
 /// The form that a block should get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -245,19 +248,30 @@ impl Choice {
             (cold.census, cold.is_counted) = (Census::default(), true);
             return Ok(());
         }
-        self.walk(&inputs)?;
+        self.walk(&inputs).await?;
         if self.after.is_none() {
             self.is_walked = repair.cold.lock().walk.0.rules == inputs.settings.rules;
         }
-        let page = cold::forms(
-            &repair.reader.view_tables(),
-            self.after.unwrap_or(BlockId(0)),
-            PAGE,
-        )?;
-        for form in &page {
-            self.count(&inputs, form)?;
-        }
+        let page = repair.forms_after(self.after.unwrap_or(BlockId(0))).await?;
         self.after = page.get(PAGE - 1).map(|form| form.block);
+        let until = repair.now() + PRELOADING_MAX;
+        for form in &page {
+            let cached = paged::if_cached(|| inputs.wish(form));
+            let is_cached = cached.is_some();
+            if !is_cached {
+                let block = form.block;
+                paged::preload(&repair.reader, move |reader| {
+                    reader.view_tables().has::<HolesRow>(block)?;
+                    Ok(cold::changed_at(&reader.view_tables(), block)?)
+                })
+                .await;
+            }
+            self.count(&inputs, form, cached.unwrap_or_else(|| inputs.wish(form))?)?;
+            if !is_cached && repair.now() > until {
+                self.after = Some(form.block);
+                break;
+            }
+        }
         if self.after.is_none() {
             let mut cold = repair.cold.lock();
             (cold.census, cold.is_counted) = (std::mem::take(&mut self.census), self.is_walked);
@@ -265,16 +279,15 @@ impl Choice {
         Ok(())
     }
 
-    fn walk(&mut self, inputs: &PlacementInputs<'_>) -> Result<(), FsError> {
+    async fn walk(&mut self, inputs: &PlacementInputs<'_>) -> Result<(), FsError> {
         let (repair, rules) = (inputs.repair, &inputs.settings.rules);
         let applied = repair.reader.applied();
-        let view = repair.reader.view_tables();
         let (mut walk, last) = match self.walk.take() {
             Some(running) if running.0.rules == *rules => running,
             _ if std::mem::replace(&mut self.walked, applied) == applied => return Ok(()),
             _ => {
                 let mut last = None;
-                view.each(
+                repair.reader.view_tables().each(
                     all::blocks().prefix(),
                     Direction::Down,
                     |key, _: BlockRow| {
@@ -287,17 +300,24 @@ impl Choice {
                 (Walk::new(rules.clone()), last)
             }
         };
-        let is_complete = walk.step(&view, WALKED_ROWS)?;
-        drop(view);
-        match is_complete {
+        let (is_complete, walk) = paged::aside(&repair.reader, move |reader| {
+            (walk.step(&reader.view_tables(), WALKED_ROWS), walk)
+        })
+        .await?;
+        match is_complete? {
             true => repair.cold.lock().walk = (walk, last),
             false => self.walk = Some((walk, last)),
         }
         Ok(())
     }
 
-    fn count(&mut self, inputs: &PlacementInputs<'_>, form: &Form) -> Result<(), FsError> {
-        let (census, wish) = (&mut self.census, inputs.wish(form)?);
+    fn count(
+        &mut self,
+        inputs: &PlacementInputs<'_>,
+        form: &Form,
+        wish: Wish,
+    ) -> Result<(), FsError> {
+        let census = &mut self.census;
         if let Wish::Code(reason, _) = wish {
             inputs.repair.cold.lock().enqueue(reason, form.block);
         }

@@ -1,10 +1,11 @@
 //! Compares the shards that minions report with the stripes' rows.
 
+use crate::paged;
 use crate::repair::state::{PAGE, Repair};
 use dfs_meta::{
     cold,
     command::ReplicaNews,
-    reader::ReplicaHealth,
+    reader::{Reader, ReplicaHealth},
     tables::{rows::StripeRow, txn::Rows},
 };
 use dfs_proto::{
@@ -73,7 +74,9 @@ pub(crate) async fn find_missing(
 ) -> Result<(), FsError> {
     let mut next = StripeId::around(if from.is_shard() { from } else { BlockId(0) });
     while next.shard(0) <= to {
-        let page = cold::stripes(&repair.reader.view_tables(), next, PAGE)?;
+        let read = move |reader: &Reader| Ok(cold::stripes(&reader.view_tables(), next, PAGE)?);
+        paged::preload(&repair.reader, read).await;
+        let page = read(&repair.reader)?;
         for stripe in &page {
             let shards = stripe
                 .whole()

@@ -4,6 +4,7 @@ use super::{
     awaited,
     steps::{Settling, next},
 };
+use crate::paged;
 use crate::{
     minions::Candidate,
     repair::{
@@ -55,6 +56,14 @@ struct Round {
 impl Sealing {
     /// Scans unsettled blocks and advances each by one step.
     pub(crate) async fn step(&mut self, repair: &Repair) -> Result<(), FsError> {
+        let after = self.settling.after.unwrap_or((SessionId(0), BlockId(0)));
+        let next_blocks = paged::query(&repair.reader, move |reader| {
+            reader.unsettled(after, PAGE * STEPS_MAX)
+        })
+        .await?;
+        repair
+            .preload(next_blocks.into_iter().map(|(_, block)| block).collect())
+            .await;
         let mut round = std::mem::take(&mut self.settling);
         if round.after.is_none() {
             round.ending = repair.ending.lock().clone();

@@ -110,7 +110,7 @@ impl Leader {
         session: SessionId,
         request: &Acquisition,
     ) -> Result<Vec<Chosen>, FsError> {
-        let chosen = walk::choose(&self.sessions, session, request, true)?;
+        let chosen = walk::choose(&self.sessions, session, request, true).await?;
         let retained = chosen.iter().filter(|one| one.is_retained);
         let mut retained = Vec::from_iter(retained.map(|one| one.inode));
         if retained.is_empty() {
@@ -127,7 +127,7 @@ impl Leader {
                 retained.retain(|inode| self.is_shared_file(session, *inode) == Ok(true));
             }
         }
-        walk::choose(&self.sessions, session, request, false)
+        walk::choose(&self.sessions, session, request, false).await
     }
 
     /// Whether another session has a file open.
@@ -204,7 +204,7 @@ struct Reply<'a> {
 }
 
 impl Reply<'_> {
-    /// Describes and leases one inode. The view keeps its rows from changing meanwhile.
+    /// Describes and leases one inode. No entry is applied meanwhile.
     fn item(&mut self, view: &View, chosen: Chosen) -> Result<Option<Acquired>, FsError> {
         let (session, inode, now) = (self.session, chosen.inode, self.leader.now());
         let Some(row) = walk::permitted(view, self.request, inode)? else {

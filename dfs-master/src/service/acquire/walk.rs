@@ -1,11 +1,11 @@
 //! Chooses the inodes of an acquisition, in the order in which a program that walks the tree meets them.
 //!
 //! The walk takes the entries after the requested one, then those that follow in each ancestor. The
-//! earlier entries come last. It grants nothing, so its result may be outdated.
+//! earlier entries come last. It grants nothing, so it may run on any thread, and its result may be outdated.
 
-use crate::sessions::Sessions;
+use crate::{paged, sessions::Sessions};
 use dfs_meta::{
-    namespace::{directory, readdir::readdir},
+    namespace::{directory, lookup, readdir::readdir},
     quota::account,
     tables::{
         ancestors::ancestors,
@@ -16,6 +16,7 @@ use dfs_meta::{
 use dfs_proto::{
     attr::FileKind,
     error::FsError,
+    extent::FileRange,
     id::{InodeId, SessionId},
     name::Name,
     session::acquire::{ACQUIRED_MAX, Acquisition, Intent},
@@ -25,10 +26,11 @@ use dfs_proto::{
 use std::{
     collections::{BTreeSet, HashSet},
     ops::ControlFlow,
+    sync::Arc,
     time::Duration,
 };
 
-/// The entries that a walk may examine for each inode that it may choose. It blocks the applier.
+/// The entries that a walk may examine for each inode that it may choose.
 const EXAMINED_PER_INODE: usize = 8;
 /// The entries of one read of the tables.
 const PAGE: usize = 32;
@@ -81,7 +83,20 @@ pub(super) fn permitted(
 }
 
 /// Returns the inodes for a request. It includes retained ones only `with_retained`.
-pub(super) fn choose(
+pub(super) async fn choose(
+    sessions: &Arc<Sessions>,
+    session: SessionId,
+    request: &Acquisition,
+    with_retained: bool,
+) -> Result<Vec<Chosen>, FsError> {
+    let (own, request) = (Arc::clone(sessions), request.clone());
+    paged::query(&sessions.reader, move |_| {
+        walk(&own, session, &request, with_retained)
+    })
+    .await
+}
+
+fn walk(
     sessions: &Sessions,
     session: SessionId,
     request: &Acquisition,
@@ -266,6 +281,22 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Reads the further rows that the reply needs.
+    fn preload(
+        &self,
+        inode: InodeId,
+        row: &InodeRow,
+        place: Option<&(InodeId, Name)>,
+    ) -> Result<(), FsError> {
+        if let Some((parent, name)) = place {
+            directory::entry(&self.view, *parent, name)?;
+        }
+        if row.kind == FileKind::File && content_bytes(row).is_some_and(|bytes| bytes > 0) {
+            lookup::view_of(&self.view, inode, row, FileRange::default())?;
+        }
+        Ok(())
+    }
+
     /// Chooses an inode that is free, and either new to the session or `is_needed`. Returns whether it
     /// is free. A retained one counts as free.
     fn consider(
@@ -298,7 +329,9 @@ impl Walk<'_> {
         let is_free = is_unread
             && leases.is_quiet(inode, self.now)
             && (!is_retained || Some(row.ctime) < self.retained_before);
+        drop(leases);
         if is_free && (is_needed || !is_held) {
+            self.preload(inode, &row, place.as_ref())?;
             self.bytes += content_bytes(&row).unwrap_or(0);
             self.chosen.push(Chosen {
                 inode,

@@ -17,9 +17,6 @@ thread_local! {
 /// Runs `work`, whose reads of stored rows fail once `must_stop` has returned `true`. The result is
 /// then `None`, even if the work has ignored that error. The work must be repeatable.
 pub fn interruptible<T>(must_stop: fn() -> bool, work: impl FnOnce() -> T) -> Option<T> {
-    if must_stop() {
-        return None;
-    }
     let outer = STATE.replace(State::Until(must_stop));
     let result = work();
     matches!(STATE.replace(outer), State::Until(_)).then_some(result)

@@ -4,7 +4,7 @@ use super::*;
 use crate::tables::{
     key::{Key, all},
     rows::{InlineRow, OpenRow},
-    txn::read::Rows,
+    txn::{interrupt::interruptible, read::Rows},
 };
 use bytes::Bytes;
 use dfs_proto::id::{InodeId, SessionId};
@@ -165,6 +165,44 @@ fn reopening_restores_the_rows_and_position_of_the_last_checkpoint() {
     let view = tables.view();
     assert_eq!(view.has::<InlineRow>(InodeId(4)), Ok(true));
     assert_eq!(view.has::<InlineRow>(InodeId(5)), Ok(false));
+}
+
+#[test]
+fn interrupted_work_has_no_result_even_if_it_ignores_the_error() {
+    let tables = Tables::open(&Storage::Memory(Arc::default()), Settings::default());
+    let tables = tables.expect("opens");
+    fill(&tables, 0..5, 7);
+    let has = || tables.view().has::<InlineRow>(InodeId(1)).unwrap_or(false);
+    assert_eq!(
+        interruptible(|| true, has),
+        Some(true),
+        "the overlay needs no disk"
+    );
+    tables.checkpoint_now().expect("writes");
+    assert_eq!(interruptible(|| true, has), None);
+    assert_eq!(interruptible(|| false, has), Some(true));
+    assert!(has());
+}
+
+#[test]
+fn a_draft_is_private_and_survives_a_checkpoint() {
+    let tables = Tables::open(&Storage::Memory(Arc::default()), Settings::default());
+    let tables = tables.expect("opens");
+    fill(&tables, 0..5, 7);
+    let mut draft = tables.draft();
+    let deleted = draft.transact(|txn| {
+        txn.delete::<InlineRow>(InodeId(1));
+        Ok::<_, Damage>(())
+    });
+    assert_eq!(deleted, Ok(()));
+    assert_eq!(
+        draft.transact(|txn| txn.has::<InlineRow>(InodeId(1))),
+        Ok(false)
+    );
+    tables.checkpoint_now().expect("writes");
+    assert_eq!(tables.view().has::<InlineRow>(InodeId(1)), Ok(true));
+    tables.publish(draft.finish(), tables.position());
+    assert_eq!(tables.view().has::<InlineRow>(InodeId(1)), Ok(false));
 }
 
 #[test]

@@ -9,4 +9,5 @@ mod network;
 mod reads;
 mod recalls;
 mod root;
+mod uncached;
 mod writes;
