@@ -32,6 +32,8 @@ use tokio_util::sync::DropGuard;
 const DIGEST_ENTRIES: u64 = 64;
 /// Maximum digests retained.
 const DIGESTS_MAX: usize = 128;
+/// The applied entries that a leader caches for its slower follower. Older ones cost a change of thread.
+const RETAINED_ENTRIES: u64 = 8;
 /// The entries of a backlog whose rows are read at once.
 const AHEAD_ENTRIES: u64 = 16;
 
@@ -105,8 +107,9 @@ impl Tables {
         }
     }
 
-    /// Records an applied entry, and drops the cached entries that the files can supply.
-    fn advance(&self, machine: &mut Machine, index: u64, commands: &[Command]) {
+    /// Records an applied entry, and drops the cached entries that the files can supply, except for the
+    /// last `retained` ones.
+    fn advance(&self, machine: &mut Machine, index: u64, commands: &[Command], retained: u64) {
         let mut applied = self.shared.applied.lock();
         applied.index = index;
         if let Some(last) = commands.last() {
@@ -124,7 +127,8 @@ impl Tables {
             }
         }
         drop(applied);
-        let upto = index.min(self.shared.journal.written().unwrap_or(index));
+        let written = self.shared.journal.written().unwrap_or(index);
+        let upto = written.min(index.saturating_sub(retained));
         let mut recent = self.shared.recent.lock();
         while recent
             .pop_front_if(|(entry, _)| our_index(entry.log_id.index) <= upto)
@@ -205,7 +209,13 @@ impl RaftStateMachine<TypeConfig> for Tables {
                     self.shared.journal.fail(&damage.to_string());
                     io::Error::other(damage)
                 })?;
-                self.advance(&mut machine, at.index, &commands);
+                let replicates = responder.is_some() && self.shared.is_replicated();
+                self.advance(
+                    &mut machine,
+                    at.index,
+                    &commands,
+                    if replicates { RETAINED_ENTRIES } else { 0 },
+                );
                 outcomes
             };
             self.applied = Some(at);

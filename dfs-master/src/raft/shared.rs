@@ -33,7 +33,7 @@ pub(super) struct Shared {
     pub(super) peers: Arc<Peers>,
     pub(super) machine: Mutex<Machine>,
     pub(super) reader: Reader,
-    /// Entries that are not yet both applied and written, each with its encoded size.
+    /// Entries that are not yet both applied and written, and a leader's latest ones, with their encoded sizes.
     pub(super) recent: Mutex<VecDeque<(Entry, usize)>>,
     /// The latest vote, from before it is saved.
     pub(super) vote: Mutex<Option<Vote>>,
