@@ -5,8 +5,12 @@
 //! on another thread.
 
 use dfs_host::{paging, threads};
-use dfs_meta::{command::Command, reader::Reader, tables::txn::interruptible};
-use dfs_proto::error::FsError;
+use dfs_meta::{
+    command::{Act, Command},
+    reader::Reader,
+    tables::txn::interruptible,
+};
+use dfs_proto::{error::FsError, time::Timestamp};
 use tokio::sync::Semaphore;
 
 /// The reads that may wait for the disk at once. The log needs the other half of the runtime's threads.
@@ -61,4 +65,14 @@ pub(crate) fn rehearse(reader: &Reader, command: &Command) {
     if rows.is_ok_and(|rows| rows >= BULK_ROWS_MIN) && reader.is_large() {
         reader.await_checkpoint();
     }
+}
+
+/// Returns an act after another thread has [rehearsed](rehearse) it.
+pub(crate) async fn rehearsed(reader: &Reader, now: Timestamp, act: Act) -> Result<Act, FsError> {
+    let command = Command { now, act };
+    let rehearsal = move |reader: &Reader| {
+        rehearse(reader, &command);
+        command.act
+    };
+    aside(reader, rehearsal).await
 }

@@ -44,7 +44,13 @@ pub(super) async fn begin(
         Default::default()
     };
     let (clock, metrics) = (Arc::clone(&host.clock), Arc::clone(&host.metrics));
-    let proposer = Proposer::start(Arc::clone(&term), clock, metrics, latest);
+    let proposer = Proposer::start(
+        Arc::clone(&term),
+        host.group.reader(),
+        clock,
+        metrics,
+        latest,
+    );
     // There is no deadline, because the log replay comes first and may be long.
     let apply = async |act| match proposer.submit(act).await?.outcome().await?.1 {
         Outcome::Refused(error) => Err(error),

@@ -1,9 +1,6 @@
 //! Serves `dfs check`: lists block records, and repairs bad replicas.
 
-use crate::{
-    leadership::paths::scan,
-    repair::{Repair, missing},
-};
+use crate::repair::{Repair, missing};
 use dfs_meta::{
     cold::{form, stripes},
     command::ReplicaNews,
@@ -34,7 +31,7 @@ pub(crate) async fn blocks(
     limit: u32,
 ) -> Result<Vec<BlockRecord>, FsError> {
     let shared = Arc::clone(repair);
-    scan(repair, move |_| page(&shared, after, limit)).await
+    repair.scan(move |_| page(&shared, after, limit)).await
 }
 
 fn page(repair: &Repair, after: BlockId, limit: u32) -> Result<Vec<BlockRecord>, FsError> {
@@ -109,7 +106,7 @@ pub(crate) async fn blocks_of(
         return Err(many("blocks", BLOCKS_PER_ANSWER_MAX));
     }
     let shared = Arc::clone(repair);
-    scan(repair, move |_| records(&shared, blocks)).await
+    repair.scan(move |_| records(&shared, blocks)).await
 }
 
 fn records(repair: &Repair, blocks: Vec<BlockId>) -> Result<Vec<BlockRecord>, FsError> {
@@ -166,7 +163,9 @@ fn record(repair: &Repair, block: BlockId, row: &BlockRow) -> Result<BlockRecord
 /// Brings the rows of blocks into memory, for a decision that must not interleave with other tasks.
 async fn load(repair: &Arc<Repair>, blocks: Vec<BlockId>) -> Result<(), FsError> {
     let shared = Arc::clone(repair);
-    scan(repair, move |_| records(&shared, blocks).map(drop)).await
+    repair
+        .scan(move |_| records(&shared, blocks).map(drop))
+        .await
 }
 
 /// Schedules the repair of bad replicas, as if their minions had reported them.

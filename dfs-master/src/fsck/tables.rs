@@ -1,7 +1,7 @@
 //! Checks the tables for `dfs check`, and applies the fixes.
 
 use super::runs::{Run, Runs};
-use crate::{leadership::paths::scan, sessions::Sessions};
+use crate::sessions::Sessions;
 use dfs_host::{task, threads};
 use dfs_meta::{
     command::Act,
@@ -84,7 +84,7 @@ async fn fix(sessions: &Sessions, part: &[Fix]) -> Result<(), FsError> {
     };
     // The recall repeats these reads on the runtime's thread, and must find the rows in memory.
     let copy = part.to_vec();
-    scan(sessions, move |reader| touched(reader, &copy)).await?;
+    sessions.scan(move |reader| touched(reader, &copy)).await?;
     sessions
         .act_under_recall(Act::Fix(part.to_vec()), || touched(&sessions.reader, part))
         .await

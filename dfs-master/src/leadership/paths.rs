@@ -5,7 +5,6 @@
 
 use super::state::Leadership;
 use bytes::Bytes;
-use dfs_host::threads;
 use dfs_meta::{history::index, reader::Reader};
 use dfs_proto::{
     attr::FileKind,
@@ -44,29 +43,30 @@ pub(crate) async fn of_within(
     let until = clock.monotonic().saturating_add(limit);
     let left = CancellationToken::new();
     let _waiting = left.clone().drop_guard();
-    scan(leadership, move |reader| {
-        let is_awaited = || !left.is_cancelled();
-        let is_directory = |inode: &InodeId| {
-            reader
-                .getattr(*inode)
-                .map_or(true, |found| found.answer.kind == FileKind::Directory)
-        };
-        // A directory knows its parent, which saves the scan of all names.
-        if inodes.iter().all(is_directory) {
-            return Ok(Vec::from_iter(paths(reader, inodes, is_awaited)?));
-        }
-        let asked = BTreeSet::from_iter(inodes);
-        let named = reader.names_of(&asked, || is_awaited() && clock.monotonic() < until)?;
-        let directories = named.values().map(|(parent, _)| *parent).collect();
-        let above = paths(reader, directories, is_awaited)?;
-        let path = |(inode, (parent, name)): (InodeId, (InodeId, Vec<u8>))| {
-            let above = above.get(&parent)?;
-            let above = above.strip_suffix(b"/").unwrap_or(above);
-            Some((inode, Bytes::from([above, b"/", &name].concat())))
-        };
-        Ok(named.into_iter().filter_map(path).collect())
-    })
-    .await
+    leadership
+        .scan(move |reader| {
+            let is_awaited = || !left.is_cancelled();
+            let is_directory = |inode: &InodeId| {
+                reader
+                    .getattr(*inode)
+                    .map_or(true, |found| found.answer.kind == FileKind::Directory)
+            };
+            // A directory knows its parent, which saves the scan of all names.
+            if inodes.iter().all(is_directory) {
+                return Ok(Vec::from_iter(paths(reader, inodes, is_awaited)?));
+            }
+            let asked = BTreeSet::from_iter(inodes);
+            let named = reader.names_of(&asked, || is_awaited() && clock.monotonic() < until)?;
+            let directories = named.values().map(|(parent, _)| *parent).collect();
+            let above = paths(reader, directories, is_awaited)?;
+            let path = |(inode, (parent, name)): (InodeId, (InodeId, Vec<u8>))| {
+                let above = above.get(&parent)?;
+                let above = above.strip_suffix(b"/").unwrap_or(above);
+                Some((inode, Bytes::from([above, b"/", &name].concat())))
+            };
+            Ok(named.into_iter().filter_map(path).collect())
+        })
+        .await
 }
 
 /// Returns the paths of directories, omitting any that is unlinked or being moved.
@@ -86,20 +86,9 @@ pub(crate) async fn of_directories_within(
     let clock = Arc::clone(&leadership.host.clock);
     let until = clock.monotonic().saturating_add(limit);
     let has_time = move || clock.monotonic() < until;
-    scan(leadership, move |reader| {
-        paths(reader, directories, has_time)
-    })
-    .await
-}
-
-/// Runs a scan on a blocking thread.
-pub(crate) async fn scan<T: Send + 'static>(
-    leadership: &Leadership,
-    work: impl FnOnce(&Reader) -> Result<T, FsError> + Send + 'static,
-) -> Result<T, FsError> {
-    let reader = leadership.reader.clone();
-    let found = threads::blocking(move || work(&reader)).await;
-    found.map_err(|error| FsError::Unavailable(error.to_string()))?
+    leadership
+        .scan(move |reader| paths(reader, directories, has_time))
+        .await
 }
 
 /// Returns the paths of directories. Without time, it searches only the first page of each listing.

@@ -6,10 +6,14 @@
 
 use crate::{
     metrics::Metrics,
+    paged,
     raft::{GroupError, Term},
 };
-use dfs_host::{clock::Clock, task};
-use dfs_meta::command::{Act, Command, Outcome};
+use dfs_host::{clock::Clock, paging, task};
+use dfs_meta::{
+    command::{Act, Command, Outcome},
+    reader::Reader,
+};
 use dfs_proto::{error::FsError, time::Timestamp};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -43,6 +47,7 @@ pub struct Proposal {
     outcome: oneshot::Receiver<Proposed>,
     /// The queue for the further steps of a large act.
     waiting: mpsc::WeakSender<Waiting>,
+    reader: Reader,
 }
 
 impl Proposal {
@@ -64,6 +69,9 @@ impl Proposal {
                 None => self.outcome.await,
             };
             let act = match outcome.map_err(|_| stopped())?? {
+                (_, Outcome::Unfinished(act)) if paging::is_active() || self.reader.is_large() => {
+                    paged::rehearsed(&self.reader, Timestamp::EPOCH, *act).await?
+                }
                 (_, Outcome::Unfinished(act)) => *act,
                 last => return Ok(last),
             };
@@ -100,6 +108,7 @@ impl CommandClock {
 #[derive(Clone)]
 pub struct Proposer {
     waiting: mpsc::Sender<Waiting>,
+    reader: Reader,
     clock: Arc<dyn Clock>,
     time: Arc<Mutex<CommandClock>>,
 }
@@ -112,6 +121,7 @@ impl Proposer {
     /// Starts the task; it ends with the term. Command time continues from `latest` (M12).
     pub fn start(
         term: Arc<Term>,
+        reader: Reader,
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
         latest: Timestamp,
@@ -128,6 +138,7 @@ impl Proposer {
         }));
         let proposer = Proposer {
             waiting,
+            reader,
             clock,
             time,
         };
@@ -155,7 +166,11 @@ impl Proposer {
         let place = place.map_err(|_| unavailable("the master is going down"))?;
         place.send(Waiting { act, answer });
         let waiting = self.waiting.downgrade();
-        Ok(Proposal { outcome, waiting })
+        Ok(Proposal {
+            outcome,
+            waiting,
+            reader: self.reader.clone(),
+        })
     }
 
     /// Logs and applies an act, and returns its outcome. After a timeout the act may still be
@@ -227,6 +242,7 @@ fn send_outcomes(
 mod tests {
     use super::*;
     use dfs_host::clock::SystemClock;
+    use dfs_meta::apply::{Machine, Settings, Storage};
     use dfs_proto::id::SessionId;
 
     fn act() -> Act {
@@ -236,9 +252,11 @@ mod tests {
 
     #[tokio::test]
     async fn an_act_that_was_not_queued_is_never_applied() {
+        let machine = Machine::open(&Storage::Memory(Arc::default()), Settings::default()).unwrap();
         let (waiting, mut proposals) = mpsc::channel(1);
         let proposer = Proposer {
             waiting,
+            reader: machine.reader(),
             clock: Arc::new(SystemClock),
             time: Arc::default(),
         };

@@ -4,7 +4,7 @@ use super::{host::Host, ids::Ids, positions::LogPositions, proposer::Proposer};
 use crate::{paged, raft::Term};
 use dfs_host::threads;
 use dfs_meta::{
-    command::{Act, Command, Outcome},
+    command::{Act, Outcome},
     reader::{Reader, Recovered},
 };
 use dfs_proto::{error::FsError, timing::Timing};
@@ -100,7 +100,7 @@ impl Leadership {
             | Act::CollectGarbage { .. }
             | Act::Punch { .. }
             | Act::Compaction { .. }
-            | Act::History(_) => self.rehearsed(act).await?,
+            | Act::History(_) => paged::rehearsed(&self.reader, self.proposer.now(), act).await?,
             act => act,
         };
         match self.proposer.propose(act).await? {
@@ -109,17 +109,12 @@ impl Leadership {
         }
     }
 
-    /// Returns an act after its [`paged::rehearse`].
-    pub(crate) async fn rehearsed(&self, act: Act) -> Result<Act, FsError> {
-        let command = Command {
-            now: self.proposer.now(),
-            act,
-        };
-        let rehearsal = move |reader: &Reader| {
-            paged::rehearse(reader, &command);
-            command.act
-        };
-        paged::aside(&self.reader, rehearsal).await
+    /// Runs a long read of the tables on another thread.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Reader) -> Result<T, FsError> + Send + 'static,
+    ) -> Result<T, FsError> {
+        paged::aside(&self.reader, work).await?
     }
 
     /// Waits until all applied entries are synced. After an error the caller must issue no orders.

@@ -235,7 +235,7 @@ async fn begin(
     let ended = CancellationToken::new();
     let term = Arc::new(group.elected(ended.clone()).await?);
     let (log_end, _) = term.inherited(false).await?;
-    let proposer = Proposer::start(term, clock, metrics, Timestamp::default());
+    let proposer = Proposer::start(term, group.reader(), clock, metrics, Timestamp::default());
     let epochs = epochs_skipped(random);
     let begun = async {
         let reader = group.reader();

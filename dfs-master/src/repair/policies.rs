@@ -36,10 +36,9 @@ pub(crate) async fn page(
 ) -> Result<Vec<PolicyStatus>, FsError> {
     let limit = limit.clamp(1, POLICIES_PER_ANSWER_MAX);
     let limit = usize::try_from(limit).expect("32 bits");
-    let (policies, passing_on) = paths::scan(repair, move |reader| {
-        Ok((reader.policies(after, limit)?, reader.is_counting()?))
-    })
-    .await?;
+    let (policies, passing_on) = repair
+        .scan(move |reader| Ok((reader.policies(after, limit)?, reader.is_counting()?)))
+        .await?;
     let directories = policies.iter().map(|(directory, _)| *directory);
     let paths = paths::of_directories(repair, directories.collect()).await?;
     let alive = alive(repair);

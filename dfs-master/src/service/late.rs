@@ -178,9 +178,12 @@ impl Leader {
                 .ok()?
                 .get(&home)?,
         );
-        // The search for a file's name reads the checkpoint.
+        let is_indexed = dfs_meta::history::index::is_complete(&self.reader.view_tables()).ok()?;
+        // Without the index, the search for a file's name reads the checkpoint.
         let search = async {
-            self.checkpoint().await?;
+            if !is_indexed {
+                self.checkpoint().await?;
+            }
             paths::of(self, inodes).await
         };
         let found = tokio::time::timeout(PATHS_WAIT, search).await.ok()?.ok()?;

@@ -13,7 +13,10 @@ use super::{
     leases::{AffectedInode, Begun, NO_SESSION},
     state::Sessions,
 };
-use crate::leadership::{Proposal, Proposed};
+use crate::{
+    leadership::{Proposal, Proposed},
+    paged,
+};
 use dfs_host::paging;
 use dfs_meta::command::{Act, Outcome};
 use dfs_proto::{
@@ -107,7 +110,7 @@ impl Sessions {
         changed: impl Fn() -> Result<Vec<(InodeId, Option<Name>)>, FsError>,
     ) -> Result<(), FsError> {
         let act = match paging::is_active() {
-            true => self.rehearsed(act).await?,
+            true => paged::rehearsed(&self.reader, self.proposer.now(), act).await?,
             false => act,
         };
         let recalled = self.recall_all(session, changed).await?;

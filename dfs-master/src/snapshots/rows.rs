@@ -34,16 +34,6 @@ impl SnapshotState {
         ))
     }
 
-    /// Reads the tables on another thread.
-    pub(super) async fn scan<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Reader) -> Result<T, FsError> + Send + 'static,
-    ) -> Result<T, FsError> {
-        let reader = self.reader.clone();
-        let done = dfs_host::threads::blocking(move || work(&reader)).await;
-        done.map_err(|error| FsError::Unavailable(error.to_string()))?
-    }
-
     /// The latest undo.
     pub fn undo_row(&self) -> Result<Option<UndoRow>, FsError> {
         Ok(self.reader.view_tables().row(())?)

@@ -48,7 +48,7 @@ pub(crate) async fn remove(space: &SpaceState, directory: InodeId) -> Result<(),
 
 /// The quotas that an inode is counted in, the nearest first.
 pub(crate) async fn of(space: &SpaceState, inode: InodeId) -> Result<Vec<QuotaStatus>, FsError> {
-    let quotas = paths::scan(space, move |reader| reader.quotas_of(inode)).await?;
+    let quotas = space.scan(move |reader| reader.quotas_of(inode)).await?;
     described(space, quotas).await
 }
 
@@ -60,7 +60,9 @@ pub(crate) async fn page(
 ) -> Result<Vec<QuotaStatus>, FsError> {
     let limit = limit.clamp(1, QUOTAS_PER_ANSWER_MAX);
     let limit = usize::try_from(limit).expect("32 bits");
-    let quotas = paths::scan(space, move |reader| reader.quotas(after, limit)).await?;
+    let quotas = space
+        .scan(move |reader| reader.quotas(after, limit))
+        .await?;
     described(space, quotas).await
 }
 

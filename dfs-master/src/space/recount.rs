@@ -1,7 +1,6 @@
 //! Recounts directories after a quota change and propagates policies, in background steps.
 
 use super::state::SpaceState;
-use crate::leadership::paths::scan;
 use dfs_meta::{
     command::{Act, Outcome},
     tables::{key::all, txn::Rows},
@@ -18,7 +17,7 @@ const SHARE: Duration = Duration::from_secs(1);
 
 /// Runs one tick's share of recounting and policy propagation.
 pub(crate) async fn count(space: &SpaceState) -> Result<(), FsError> {
-    if !scan(space, |reader| reader.is_counting()).await? {
+    if !space.scan(|reader| reader.is_counting()).await? {
         *space.propagated.lock() = 0;
         return Ok(());
     }
@@ -38,9 +37,7 @@ pub(crate) async fn count(space: &SpaceState) -> Result<(), FsError> {
 
 /// The entries that the running propagation has passed, if one runs.
 pub(crate) async fn propagated(space: &SpaceState) -> Result<Option<u64>, FsError> {
-    let runs = scan(space, |reader| {
-        Ok(reader.view_tables().any(all::uncounted().prefix())?)
-    });
+    let runs = space.scan(|reader| Ok(reader.view_tables().any(all::uncounted().prefix())?));
     Ok(runs.await?.then(|| *space.propagated.lock()))
 }
 

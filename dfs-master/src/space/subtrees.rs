@@ -1,7 +1,6 @@
 //! Marks a subtree for limited clients, and guards its border against links and clones.
 
 use super::{recount::count_at_once, state::SpaceState};
-use crate::leadership::paths::scan;
 use dfs_meta::command::Act;
 use dfs_proto::{
     change::{Change, Ticket},
@@ -26,7 +25,7 @@ impl SpaceState {
         }
         let until = Instant::now() + MARK_WAIT;
         while Instant::now() < until {
-            let quotas = scan(self, move |reader| reader.quotas_of(directory)).await?;
+            let quotas = self.scan(move |reader| reader.quotas_of(directory)).await?;
             match quotas.first().filter(|(own, _)| *own == directory) {
                 Some((_, row)) if row.counted.uncounted == 0 => return Ok(Some(directory)),
                 Some(_) => sleep(MARK_POLL).await,

@@ -2,7 +2,7 @@
 //!
 //! A walk advances only while its caller asks. It is not logged, so a new leader begins it again.
 
-use crate::{leadership::paths::scan, sessions::Sessions};
+use crate::sessions::Sessions;
 use dfs_host::task;
 use dfs_meta::usage::Walk;
 use dfs_proto::{
@@ -85,14 +85,15 @@ impl Walks {
         sender: &Sender<Part>,
     ) -> Result<(), FsError> {
         let lacks_changes = !sessions.drain_patiently().await?.is_empty();
-        let mut walk = scan(sessions, move |reader| Walk::begin(reader, asker, request)).await?;
+        let mut walk = sessions
+            .scan(move |reader| Walk::begin(reader, asker, request))
+            .await?;
         loop {
             let batch = BATCHED_MAX / self.0.lock().len();
             let part;
-            (part, walk) = scan(sessions, move |reader| {
-                Ok((walk.step(reader, batch)?, walk))
-            })
-            .await?;
+            (part, walk) = sessions
+                .scan(move |reader| Ok((walk.step(reader, batch)?, walk)))
+                .await?;
             let is_last = part.is_last;
             if !deliver(
                 sender,
