@@ -8,7 +8,6 @@ use dfs_meta::{
         retention::{LOW_PERCENT, PAUSE_PERCENT},
         space::SpaceChange,
     },
-    reader::Reader,
     tables::{
         rows::{EraRow, HistoryRow, SnapshotSpaceRow, UndoRow},
         txn::Rows,
