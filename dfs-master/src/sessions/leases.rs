@@ -194,6 +194,12 @@ impl Leases {
         &mut self.shards[shard_of(inode)]
     }
 
+    /// All write leases.
+    pub(super) fn all_written(&self) -> impl Iterator<Item = (InodeId, SessionId)> {
+        let all = self.shards.iter().flatten();
+        all.filter_map(|(inode, held)| Some((*inode, held.writer.as_ref()?.session)))
+    }
+
     fn held(&self, inode: InodeId) -> Option<&Held> {
         self.shards[shard_of(inode)].get(&inode)
     }

@@ -17,6 +17,7 @@ pub(crate) mod locks;
 mod recall;
 mod state;
 mod table;
+mod trees;
 mod write_leases;
 
 pub(crate) use expiry::{Untracked, expire, sweep_leases};

@@ -5,7 +5,10 @@ use super::{
     state::{Paused, SnapshotState},
 };
 use dfs_host::report::snapshot_time;
-use dfs_meta::history::diff::{Comparison, PRESENT, Side};
+use dfs_meta::{
+    history::diff::{Comparison, PRESENT, Side},
+    reader::Reader,
+};
 use dfs_proto::{
     error::FsError,
     service::{Asker, DiffPage, DiffRequest, DiffSide, Difference},
@@ -81,7 +84,17 @@ async fn advance(
         Some((_, comparison)) => comparison,
         None => {
             // Deferred changes belong to the present, whose permissions also guard the past.
-            snapshots.sessions.drain_patiently().await?;
+            let (root, path) = (asker.root, asker.path.clone());
+            let top = move |reader: &Reader| {
+                let found = path.iter().try_fold(root, |at, name| {
+                    reader
+                        .lookup(at, name)
+                        .map(|found| found.answer.inode)
+                        .or(Err(at))
+                });
+                found.unwrap_or_else(|nearest| nearest)
+            };
+            snapshots.sessions.drain_tree(top).await?;
             let ([from, to], after) = (&request.sides, request.after.clone());
             let sides = [side(snapshots, from)?, side(snapshots, to)?];
             let begun = snapshots.scan(move |reader| {

@@ -84,7 +84,8 @@ impl Walks {
         (asker, request): Caller,
         sender: &Sender<Part>,
     ) -> Result<(), FsError> {
-        let lacks_changes = !sessions.drain_patiently().await?.is_empty();
+        let top = request.directory;
+        let lacks_changes = !sessions.drain_tree(move |_| top).await?.is_empty();
         let mut walk = sessions
             .scan(move |reader| Walk::begin(reader, asker, request))
             .await?;

@@ -35,6 +35,17 @@ mod as_root {
     }
 
     #[test]
+    fn du_and_diff_include_the_writes_to_an_open_file() {
+        run(
+            r#"mkdir t; put 1 t/log; dfs snapshot create one; mkfifo ../in ../out
+            tee -a t/log < ../in > ../out & exec 3> ../in 4< ../out
+            append() { echo >&3; read <&4; echo >&3; read <&4; }
+            append; says log dfs diff --from one t
+            append; [[ $(dfs du t --json) =~ '"bytes": '[45], ]]; exec 3>&-; wait"#,
+        );
+    }
+
+    #[test]
     fn du_enters_only_directories_that_its_user_may_read() {
         run(
             r#"mkdir -p t/{closed/SECRET,team,granted,barred,listed}; cd t
