@@ -153,6 +153,23 @@ impl Stack {
         self.0.iter().cloned().reduce(merge).unwrap_or_default()
     }
 
+    /// Whether the changes `above` remove more bytes of these values than they add.
+    pub(super) fn shrinks_under(&self, above: &Stack) -> bool {
+        let (own, above) = (self.flattened(), above.flattened());
+        let len = |slot: &Slot| slot.value().map_or(0, <[u8]>::len);
+        let replaced = own.iter().filter(|(key, _)| above.get(key).is_some());
+        let removed: usize = replaced.map(|(_, slot)| len(slot)).sum();
+        let left = above
+            .iter()
+            .try_fold(removed, |left, (_, slot)| left.checked_sub(len(slot)));
+        left > Some(0)
+    }
+
+    /// Returns these changes followed by those `above`.
+    pub(super) fn under(&self, above: Stack) -> Stack {
+        Stack([self.0.clone(), above.0].concat())
+    }
+
     /// See [`Overlay::bytes`].
     pub(super) fn bytes(&self) -> usize {
         self.0.iter().map(|layer| layer.bytes()).sum()

@@ -217,6 +217,14 @@ impl Tables {
                 changes: std::mem::take(&mut layers.active),
                 position: layers.position.clone(),
             }));
+        } else if let Some(failed) = layers.frozen.clone()
+            && failed.changes.shrinks_under(&layers.active)
+        {
+            // A full disk may never hold rows that have been removed since.
+            layers.frozen = Some(Arc::new(Frozen {
+                changes: failed.changes.under(std::mem::take(&mut layers.active)),
+                position: layers.position.clone(),
+            }));
         }
         let frozen = layers.frozen.clone().expect("it was put there above");
         drop(layers);
@@ -241,9 +249,9 @@ impl Tables {
     }
 
     /// Starts a checkpoint if the overlay has reached its limit. If it is overfull, waits for the
-    /// running checkpoint first.
+    /// running checkpoint first. Only [`Tables::checkpoint`] repeats a failed one.
     pub fn checkpoint_if_large(&self) {
-        if !self.is_large() {
+        if !self.is_large() || self.checkpoint_failure().is_some() {
             return;
         }
         if self.is_overfull() {

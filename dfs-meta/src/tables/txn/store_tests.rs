@@ -206,6 +206,29 @@ fn a_draft_is_private_and_survives_a_checkpoint() {
 }
 
 #[test]
+fn a_checkpoint_that_did_not_fit_succeeds_once_its_rows_are_removed() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let storage = Storage::Folder(folder.path().to_owned());
+    let settings = Settings {
+        map_bytes: 256 << 10,
+        ..Settings::default()
+    };
+    let tables = Tables::open(&storage, settings).expect("opens");
+    fill(&tables, 0..20_000, 7);
+    assert!(tables.checkpoint_now().is_err());
+    let removed = tables.transact(|txn| {
+        (10..20_000).for_each(|key| txn.delete::<InlineRow>(InodeId(key)));
+        Ok::<_, Damage>(())
+    });
+    assert_eq!(removed, Ok(()));
+    fill(&tables, 30_000..30_001, 8);
+    assert_eq!(tables.checkpoint_now().map(|done| done.index), Ok(8));
+    let stored = tables.stored().expect("reads");
+    let rows = stored.page(all::inlines().prefix(), 100, |_, _: InlineRow| ());
+    assert_eq!(rows.map(|rows| rows.len()), Ok(11));
+}
+
+#[test]
 fn a_failed_change_leaves_nothing() {
     let tables = Tables::open(&Storage::Memory(Arc::default()), Settings::default());
     let tables = tables.expect("opens");
