@@ -79,10 +79,14 @@ fn run(line: &Line) -> Result<(), Failure> {
         if !is_repeatable(&line.command) {
             return dispatch(line, false, &mut out).await;
         }
-        let (until, mut last, mut alike) = (Instant::now() + FAILOVERS_FOR, None, 0);
+        let (mut until, mut last, mut alike) = (Instant::now(), None, 0);
         loop {
-            let mut text = Vec::new();
+            let (mut text, began) = (Vec::new(), Instant::now());
             let done = dispatch(line, last.is_some(), &mut text).await;
+            // The work of a long job does not count as a series of failovers.
+            if last.is_none() || began.elapsed() > FAILOVERS_FOR {
+                until = Instant::now() + FAILOVERS_FOR;
+            }
             let failover = done.as_ref().err().filter(|failure| failure.is_failover());
             let failover = failover.map(Failure::to_string);
             alike = if failover == last { alike + 1 } else { 1 };

@@ -1,5 +1,6 @@
 //! Awaits a call whose duration grows with the tables, for as long as its master answers other calls.
 
+use crate::failure::{Failure, NO_REPLY};
 use dfs_proto::{service::AdminClient, wire::within};
 use std::time::Duration;
 use tarpc::client::RpcError;
@@ -16,10 +17,21 @@ macro_rules! ask_patiently {
     ($admin:expr, $what:expr, $call:ident($($argument:expr),*), $timeout:expr) => {{
         let context = dfs_proto::wire::within($crate::admin::SCAN_TIMEOUT);
         let call = $admin.client.$call(context, $($argument),*);
-        $admin.call($what, $crate::admin::patience::while_alive(&$admin.client, $timeout, call))
+        let call = $crate::admin::patience::while_alive(&$admin.client, $timeout, call);
+        futures::TryFutureExt::map_err($admin.call($what, call), $crate::admin::patience::as_failover)
     }};
 }
 pub(crate) use ask_patiently;
+
+/// Marks a leader's silence as a failover, because another master may lead by now.
+pub(crate) fn as_failover(mut failure: Failure) -> Failure {
+    if !failure.is_failover()
+        && let Failure::Unreachable { why, .. } = &mut failure
+    {
+        *why += NO_REPLY;
+    }
+    failure
+}
 
 /// Awaits `call`, unless the master leaves a small question unanswered for `timeout`.
 pub(crate) async fn while_alive<T>(

@@ -1,7 +1,7 @@
 //! Fetches the differences of a tree from the master, page by page and across failovers.
 
 use crate::{
-    admin::{Admin, PAGE_TIMEOUT, ask, this_user},
+    admin::{Admin, PAGE_TIMEOUT, ask_patiently, this_user},
     args, deadline,
     failure::Failure,
     place::{self, Place},
@@ -108,7 +108,7 @@ impl Differences {
             return Ok(None);
         };
         let (asker, request) = (self.asker.clone(), self.request.clone());
-        let page = ask!(admin, shown, diff(asker, request), deadline::USUAL).await?;
+        let page = ask_patiently!(admin, shown, diff(asker, request)).await?;
         self.request.pass(&page);
         Ok(Some(page))
     }

@@ -2,8 +2,8 @@
 
 use super::target::Target;
 use crate::{
-    admin::ask,
-    args, deadline,
+    admin::ask_patiently,
+    args,
     failure::Failure,
     text::{count, print, printable},
 };
@@ -37,11 +37,10 @@ async fn erase(target: &Target, subject: Subject) -> Result<Erased, Failure> {
             subject.clone(),
             target.below.clone(),
         );
-        let state = ask!(
+        let state = ask_patiently!(
             target.admin,
             &target.shown,
-            poll_erase(asker, subject, below, token),
-            deadline::USUAL
+            poll_erase(asker, subject, below, token)
         );
         match state.await? {
             Erasing::Running(files) => progress.at(files),

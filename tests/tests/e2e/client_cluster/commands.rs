@@ -99,3 +99,27 @@ async fn a_new_rule_is_awaited_until_it_has_reached_all_files() {
     through(&tap, "policy set / --copies 1").await;
     assert_eq!(polls(), 3);
 }
+
+mod waiting {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_long_job_continues_after_its_leader_falls_silent() {
+        let cluster = Cluster::start().await;
+        let tap = Tap::start(&cluster.address, ServiceKind::Admin).await;
+        let mut sets = 0;
+        tap.on_reply(move |reply| match reply {
+            AdminResponse::SetQuota(_) => {
+                sets += 1;
+                sets > 1
+            }
+            AdminResponse::Status(_) => sets != 1,
+            _ => true,
+        });
+        assert!(
+            through(&tap, "quota set / --inodes 9")
+                .await
+                .contains(" ok ")
+        );
+    }
+}
