@@ -1,6 +1,7 @@
 //! Recounts directories after a quota change and propagates policies, in background steps.
 
 use super::state::SpaceState;
+use crate::paged;
 use dfs_meta::{
     command::{Act, Outcome},
     tables::{key::all, txn::Rows},
@@ -12,12 +13,13 @@ use std::time::Duration;
 const COUNT_ENTRIES_MAX: u32 = 256;
 /// Steps per tick: at most 65,000 entries a second, interleaved with other commands.
 const COUNT_STEPS_MAX: usize = 128;
-/// No further step begins after this time, because a request or the rest of a tick is waiting.
+/// No further step begins after this time, because a request may be waiting.
 const SHARE: Duration = Duration::from_secs(1);
 
 /// Runs one tick's share of recounting and policy propagation.
 pub(crate) async fn count(space: &SpaceState) -> Result<(), FsError> {
-    if !space.scan(|reader| reader.is_counting()).await? {
+    let _alone = space.counting.lock().await;
+    if !paged::query(&space.reader, |reader| reader.is_counting()).await? {
         *space.propagated.lock() = 0;
         return Ok(());
     }

@@ -23,6 +23,8 @@ pub struct SpaceState {
     pub grants: Mutex<Grants>,
     /// The walks of `dfs du`.
     pub(crate) walks: Walks,
+    /// Held while steps of a recount run. Two at once would rehearse the same step (M21).
+    pub(super) counting: tokio::sync::Mutex<()>,
     /// The entries to which quotas and policies were passed on, since none last awaited that.
     pub(super) propagated: Mutex<u64>,
     /// The quotas below which sessions may be deferring changes.
@@ -56,6 +58,7 @@ impl SpaceState {
             minions: Arc::clone(minions),
             grants: Mutex::default(),
             walks: Walks::default(),
+            counting: tokio::sync::Mutex::default(),
             propagated: Mutex::default(),
             deferring: Mutex::default(),
             reserve: Mutex::new(reserve),
