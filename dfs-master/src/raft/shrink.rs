@@ -41,6 +41,11 @@ impl Schedule {
     }
 }
 
+/// Whether a copy of `bytes` leaves the log its free disk, and the master enough room to stay writable.
+fn fits(bytes: u64, (free, reusable): (u64, u64), reserve: u64) -> bool {
+    free > bytes + reserve / 4 && free.saturating_add(reusable) > bytes + reserve / 2
+}
+
 impl Group {
     /// Shrinks the tables' file whenever that is due. Never returns.
     pub async fn keep_shrinking(&self) {
@@ -75,9 +80,10 @@ impl Group {
     }
 
     fn has_room_for(&self, bytes: u64) -> bool {
+        let (_, reusable) = self.shared.reader.file_bytes().unwrap_or_default();
         self.disk
             .space()
-            .is_ok_and(|space| space.free > bytes + self.reserve / 2)
+            .is_ok_and(|space| fits(bytes, (space.free, reusable), self.reserve))
     }
 
     async fn rewrite(&self) -> io::Result<()> {
@@ -119,6 +125,13 @@ mod tests {
             is_due
         });
         rounds.count()
+    }
+
+    #[test]
+    fn reusable_pages_let_a_master_that_was_full_shrink() {
+        assert!(fits(1, (113, 132), 256));
+        assert!(!fits(1, (113, 5), 256));
+        assert!(!fits(60, (113, 132), 256));
     }
 
     #[test]
