@@ -213,16 +213,16 @@ problems! {
     ReadOnly READ_ONLY "read_only" { is_group: bool } => match is_group {
         true => say(
             "Too few masters have disk space: the file system is read-only.",
-            "Make space on the full masters; `df -h` there shows their disks. Or remove files, and pass their paths to `sudo dfs forget`.",
+            "Make space on the full masters; `df -h` there shows their disks. Or remove files, and pass each path to `sudo dfs forget`.",
         ),
         false => say(
             "The disk of the master is full: the file system is read-only.",
-            "Delete files and pass their paths to `sudo dfs forget`, or make space on the disk with the master's data; `df -h` there shows it.",
+            "Delete files and pass each path to `sudo dfs forget`, or make space on the disk with the master's data; `df -h` there shows it.",
         ),
     }.failure();
     MasterFilling MASTER_FILLING "master_filling" { name: String, bytes: u64 } => say(
         format!("The disk of the master {name} is over 80 % full: its metadata can grow by {}.", show_bytes(bytes)),
-        "Enlarge that disk or make space on it. Or remove files, and pass their paths to `sudo dfs forget`.",
+        "Enlarge that disk or make space on it. Or remove files, and pass each path to `sudo dfs forget`.",
     );
     ReserveUsed RESERVE_USED "reserve_used" {} => say(
         "The reserve on the master's disk has been used.",
@@ -234,7 +234,7 @@ problems! {
     );
     SnapshotsPaused SNAPSHOTS_PAUSED "snapshots_paused" {} => say(
         "A master's disk is nearly full: no snapshots are taken, so new changes cannot be undone.",
-        "Make space on that disk; `df -h` there shows it. Or remove files, and pass their paths to `sudo dfs forget`.",
+        "Make space on that disk; `df -h` there shows it. Or remove files, and pass each path to `sudo dfs forget`.",
     );
     SnapshotHoldsSpace SNAPSHOT_HOLDS_SPACE "snapshot_holds_space" { name: String, bytes: u64 } => say(
         format!("Space is short, and the snapshot {name} holds {} that never give way.", show_bytes(bytes)),

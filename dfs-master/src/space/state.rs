@@ -80,11 +80,12 @@ impl SpaceState {
     /// Refuses a removal whose old versions would take the log's part of the disk, while a forget can make room.
     pub(crate) fn check_removal(&self) -> Result<(), FsError> {
         let is_exhausted = self.reserve.lock().is_exhausted();
+        let why =
+            "snapshots have filled the master's reserve; pass each removed path to `dfs forget`";
         match is_exhausted && self.reader.view_tables().any(all::versions().prefix())? {
-false => Ok(()),
-true => Err(FsError::ReadOnly(
-"snapshots have filled the master's reserve; pass the removed paths to `dfs forget`".to_owned())),
-}
+            false => Ok(()),
+            true => Err(FsError::ReadOnly(why.to_owned())),
+        }
     }
 
     /// Runs `work` on the grant ledger, then sends the recalls that it has queued.
