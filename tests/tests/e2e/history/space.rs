@@ -61,14 +61,12 @@ mod as_root {
             copies += 1;
             has_warned |= has_alarm(kind::MASTER_FILLING);
             // The check writes a checkpoint, so the tables' file follows each clone.
-            !holds(
-                &cluster,
-                &format!(
-                    "dfs clone tree/0 tree/{copies}; dfs check --quick; mkdir tree/{copies}.d"
-                ),
-            )
+            // A clone is refused shortly before the master is full.
+            let copy = format!("dfs clone tree/0 tree/{copies} || cp -r tree/0 tree/{copies}");
+            holds(&cluster, &format!("{copy}; dfs check --quick"));
+            has_alarm(kind::READ_ONLY)
         });
-        assert!(has_warned && has_alarm(kind::READ_ONLY));
+        assert!(has_warned);
         run(&cluster, "rm -r tree; dfs forget tree");
         wait::until(PATIENCE, "no alarm remains", || {
             cluster.status().alarms.is_empty()
