@@ -112,6 +112,11 @@ impl Reader {
         Ok(self.tables.image()?)
     }
 
+    /// See [`Tables::congestion`].
+    pub fn congestion(&self) -> Option<Damage> {
+        self.tables.congestion()
+    }
+
     /// Whether the overlay is due for a checkpoint.
     pub fn is_large(&self) -> bool {
         self.tables.is_large()

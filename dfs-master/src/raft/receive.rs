@@ -197,6 +197,9 @@ impl Group {
 
     /// Waits until the backlog is small, or until only further entries can commit it.
     async fn await_applier(&self) -> Result<(), FsError> {
+        if let Some(failure) = self.shared.reader.congestion() {
+            return Err(later(failure));
+        }
         let is_small = || {
             let recent = self.shared.recent.lock();
             recent.len() <= BACKLOG_ENTRIES_MAX

@@ -27,6 +27,10 @@ use crate::tables::{
 use parking_lot::{Condvar, Mutex, RwLock};
 use std::{io, path::PathBuf, sync::Arc, thread::JoinHandle};
 
+/// The multiple of its limit that the overlay may reach while checkpoints fail. It must hold the
+/// removals that end the failure.
+const WAITING_OVERLAYS_MAX: usize = 32;
+
 /// Where checkpoints are stored.
 #[derive(Clone)]
 pub enum Storage {
@@ -263,6 +267,17 @@ impl Tables {
     /// Whether the overlay has reached its limit.
     pub fn is_large(&self) -> bool {
         self.0.layers.read().active.bytes() >= self.0.settings.overlay_bytes_max
+    }
+
+    /// The failure of the checkpoints, once the changes that wait for one take too much memory.
+    pub fn congestion(&self) -> Option<Damage> {
+        let max = self
+            .0
+            .settings
+            .overlay_bytes_max
+            .saturating_mul(WAITING_OVERLAYS_MAX);
+        let is_exceeded = self.0.layers.read().active.bytes() >= max;
+        is_exceeded.then(|| self.checkpoint_failure())?
     }
 
     /// Whether the overlay has reached twice its limit.

@@ -211,17 +211,20 @@ fn a_checkpoint_that_did_not_fit_succeeds_once_its_rows_are_removed() {
     let storage = Storage::Folder(folder.path().to_owned());
     let settings = Settings {
         map_bytes: 256 << 10,
+        overlay_bytes_max: 1 << 10,
         ..Settings::default()
     };
     let tables = Tables::open(&storage, settings).expect("opens");
     fill(&tables, 0..20_000, 7);
     assert!(tables.checkpoint_now().is_err());
+    assert_eq!(tables.congestion(), None);
     let removed = tables.transact(|txn| {
         (10..20_000).for_each(|key| txn.delete::<InlineRow>(InodeId(key)));
         Ok::<_, Damage>(())
     });
     assert_eq!(removed, Ok(()));
     fill(&tables, 30_000..30_001, 8);
+    assert!(tables.congestion().is_some());
     assert_eq!(tables.checkpoint_now().map(|done| done.index), Ok(8));
     let stored = tables.stored().expect("reads");
     let rows = stored.page(all::inlines().prefix(), 100, |_, _: InlineRow| ());
