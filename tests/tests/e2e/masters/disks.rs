@@ -2,6 +2,7 @@
 
 use super::{leader, three_lines, until_whole};
 use crate::slow::disk::SlowDisk;
+use dfs_host::report::kind;
 use dfs_tests::{
     cluster::{Machine, Machines},
     shell,
@@ -50,6 +51,8 @@ mod waiting_as_root {
         b.ok(WRITE);
         b.until("dfs status | grep 'Disk .* on a has not finished a write'");
         b.until("dfs status | grep 'The disk of master a takes'");
+        b.until(&format!("dfs status --json | grep {}", kind::MASTER_BEHIND));
+        b.until("dfs master list | grep '^a .* behind'");
         b.fails("dfs machine can-stop", "writes need 2 minions");
         drop(frozen);
         b.until("dfs status --check");

@@ -13,6 +13,7 @@ fn each_alarm_with_a_command_has_a_test() {
     let tests = ["remedies", "disks", "mounts"].map(|name| format!("masters/upkeep/{name}"));
     let tests = tests.iter().map(String::as_str).chain([
         "history/space",
+        "masters/disks",
         "mounts/outages/conflicts",
         "masters/snapshots/named",
         "masters/snapshots/offsite",
