@@ -38,19 +38,10 @@ pub(super) async fn begin(
         host.started
     };
     let (log_end, latest) = term.inherited(is_shared).await?;
-    let latest = if is_shared {
-        latest
-    } else {
-        Default::default()
-    };
+    let latest = Some(latest).filter(|_| is_shared).unwrap_or_default();
+    let reader = host.group.reader();
     let (clock, metrics) = (Arc::clone(&host.clock), Arc::clone(&host.metrics));
-    let proposer = Proposer::start(
-        Arc::clone(&term),
-        host.group.reader(),
-        clock,
-        metrics,
-        latest,
-    );
+    let proposer = Proposer::start(Arc::clone(&term), reader.clone(), clock, metrics, latest);
     // There is no deadline, because the log replay comes first and may be long.
     let apply = async |act| match proposer.submit(act).await?.outcome().await?.1 {
         Outcome::Refused(error) => Err(error),
@@ -78,7 +69,7 @@ pub(super) async fn begin(
         Outcome::EpochBegun(epoch) => epoch,
         other => return Err(unexpected(&other).into()),
     };
-    match host.group.reader().filesystem()? {
+    match reader.filesystem()? {
         Some(theirs) if theirs == filesystem => {}
         Some(theirs) => {
             return Err(FsError::WrongFilesystem {
@@ -92,7 +83,7 @@ pub(super) async fn begin(
         }
     }
     founded.map_or(Ok(()), |home| folder::made(&*host.disk, home))?;
-    paged::preload(&host.group.reader(), Sessions::load).await;
+    paged::preload(&reader, Sessions::load).await;
     let leadership = Leadership::new(host.clone(), term, proposer, epoch, since)?;
     host.group
         .peers

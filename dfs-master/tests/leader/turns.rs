@@ -49,7 +49,7 @@ async fn job(admin: AdminService, token: u64, old: &str, to: Option<InodeId>) ->
             Some(to) => admin.clone_tree(within(SOON), asker, request, to).await,
             None => admin.undo_as(within(SOON), asker, request, false).await,
         };
-        match answer.unwrap().state {
+        match answer.expect("is answered").state {
             UndoState::Ended(report) => return report,
             UndoState::Refused(why) => panic!("{why:?}"),
             UndoState::Waiting | UndoState::Running(_) => {}

@@ -26,6 +26,7 @@ pub(crate) struct AdminReply<'a> {
 }
 
 /// Checks and translates a limited client's request. Returns the result of a `find`.
+#[expect(clippy::too_many_lines, reason = "one exhaustive match of all calls")]
 fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>, FsError> {
     use AdminRequest as Call;
     let mut found = None;

@@ -54,8 +54,8 @@ struct Round {
 }
 
 impl Sealing {
-    /// Scans unsettled blocks and advances each by one step.
-    pub(crate) async fn step(&mut self, repair: &Repair) -> Result<(), FsError> {
+    /// Preloads the blocks of the next step (M21).
+    async fn preload(&self, repair: &Repair) -> Result<(), FsError> {
         let after = self.settling.after.unwrap_or((SessionId(0), BlockId(0)));
         let next_blocks = paged::query(&repair.reader, move |reader| {
             reader.unsettled(after, PAGE * STEPS_MAX)
@@ -64,6 +64,12 @@ impl Sealing {
         repair
             .preload(next_blocks.into_iter().map(|(_, block)| block).collect())
             .await;
+        Ok(())
+    }
+
+    /// Scans unsettled blocks and advances each by one step.
+    pub(crate) async fn step(&mut self, repair: &Repair) -> Result<(), FsError> {
+        self.preload(repair).await?;
         let mut round = std::mem::take(&mut self.settling);
         if round.after.is_none() {
             round.ending = repair.ending.lock().clone();

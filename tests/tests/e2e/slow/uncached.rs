@@ -15,9 +15,10 @@ fn disk_reads(pid: u32) -> [u64; 2] {
         format!("/proc/{pid}/task/{pid}/stat"),
     ]
     .map(|path| {
-        let line = fs::read_to_string(path).unwrap();
-        let (_, fields) = line.rsplit_once(')').unwrap();
-        fields.split_whitespace().nth(9).unwrap().parse().unwrap()
+        let line = fs::read_to_string(path).expect("the master runs");
+        let (_, fields) = line.rsplit_once(')').expect("a name");
+        let faults = fields.split_whitespace().nth(9).expect("a field");
+        faults.parse().expect("a number")
     })
 }
 
