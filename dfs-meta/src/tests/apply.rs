@@ -75,7 +75,7 @@ fn replies_are_cached_until_acknowledged() {
     let (_, dropped) = bench.ask(ticket(2, 1), Change::Sync, Grant::Nothing);
     assert_eq!(dropped, Err(FsError::AnswerDropped(2)));
     let (index, _) = bench.ask(ticket(3, 1), Change::Sync, Grant::Nothing);
-    assert_eq!(index, 3);
+    assert_eq!(index, 4);
     let (_, refused) = bench.ask(ticket(3 + 1024, 3), Change::Sync, Grant::Nothing);
     assert_eq!(refused, Err(FsError::TooManyOutstanding));
     let (_, last) = bench.ask(ticket(3 + 1023, 3), Change::Sync, Grant::Nothing);

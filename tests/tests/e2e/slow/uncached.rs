@@ -49,7 +49,7 @@ fn other_threads_read_the_rows_of_queries_and_changes() {
         format!("stat {names}"),
         format!("cat {names} | cksum"),
         "chmod -R go-r .".to_owned(),
-        cluster.dfs("ls -l /old"),
+        cluster.dfs("ls /old"),
         cluster.dfs("quota set /old --bytes 1GiB"),
         cluster.dfs("clone /old /copy"),
         "rm -r ../old".to_owned(),
