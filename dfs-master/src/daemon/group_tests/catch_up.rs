@@ -54,6 +54,16 @@ async fn m19_a_voter_that_is_behind_neither_counts_nor_takes_over() {
 async fn m20_the_log_outlasts_an_image_and_the_status_follows_it() {
     let (mut masters, leader) = group("m20").await;
     let log = &leader.host.group;
+    // Until its next report, a member's first image still retains the log for a minute.
+    let joined = log.applied();
+    until("the reports", || {
+        let peers = log.peers.all();
+        peers
+            .values()
+            .all(|peer| peer.state.applied >= joined)
+            .then_some(())
+    })
+    .await;
     masters[2].cut_power().await;
     // That is too little for the log of an absent member.
     leave_free(&masters[0], 3 * u64::from(leader.host.settings.log_segment));
