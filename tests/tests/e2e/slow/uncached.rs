@@ -1,6 +1,6 @@
 //! Tests a master whose tables are not in memory (M21).
 
-use dfs_tests::{cluster::Cluster, shell};
+use dfs_tests::{cluster::Cluster, logs, shell};
 use std::{fs, time::Duration};
 
 /// The files of the tested directory. Each has its inode and its content on pages of their own.
@@ -35,6 +35,7 @@ fn reboot(cluster: &mut Cluster) {
 #[test]
 fn other_threads_read_the_rows_of_queries_and_changes() {
     let mut cluster = Cluster::start();
+    cluster.announce(logs::MASTER_DOWN);
     let [old, others] = ["old", "others"].map(|name| cluster.path().join(name));
     shell::ok(&format!("mkdir {old:?} {others:?}"));
     for number in 0..FILES * SPACING {
