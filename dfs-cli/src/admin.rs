@@ -22,7 +22,7 @@ use dfs_proto::{
 use dfs_proto::{
     id::MinionId,
     service::{Condition, Fleet, LastCopies, MachineStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
-    wire::{MACHINES_REVISION, SIZE_REVISION, UPKEEP_REVISION},
+    wire::{DISKS_REVISION, MACHINES_REVISION, SIZE_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
 use nix::{
@@ -216,6 +216,16 @@ impl Admin {
             }
         }
         Ok(Some(group))
+    }
+
+    /// The notes on the disks, each with its minion and path. An earlier build has none.
+    pub(crate) async fn disk_notes(
+        &self,
+    ) -> Result<Vec<(MinionId, String, dfs_proto::minion::DiskNote)>, Failure> {
+        match self.revision >= DISKS_REVISION {
+            true => ask!(self, "the disks", disk_notes()).await,
+            false => Ok(Vec::new()),
+        }
     }
 
     /// Rejects the calls of revision 4 for an earlier master, which would close the link.

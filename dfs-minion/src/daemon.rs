@@ -18,8 +18,7 @@ use crate::{
     hotplug::{Hotplug, is_accepted},
     masters,
     orders::Orders,
-    pace::Pace,
-    scrub::{Late, Scrubber},
+    scrub::Scrubber,
     service::{Service, SharedIdentity},
     settings::Settings,
     standby::{Catalog, Follower, Master},
@@ -30,7 +29,7 @@ use dfs_host::{
     folder::{self, FolderLock},
     identity,
     monitor::note_url,
-    task, threads,
+    task,
 };
 use dfs_proto::{
     activity::Reporter,
@@ -143,17 +142,10 @@ async fn start_on(
 ) -> Result<Running, DaemonError> {
     let keyring = identity::keyring(settings.identity.as_deref(), Role::Minion);
     let keyring = keyring.map_err(DaemonError::Setting)?;
-    let opening = {
-        let (settings, clock) = (settings.clone(), Arc::clone(&clock));
-        move || disks::open(&settings, disks, clock, seed)
-    };
-    let opened = threads::blocking(opening).await;
-    let stopped = |error| machine("opening".into(), error);
-    let (store, catalog, owner) = opened.map_err(stopped)??;
+    let (store, catalog, owner) = disks::start(&settings, disks, Arc::clone(&clock), seed).await?;
     if secured::is_recorded(&store) {
         keyring.require_identity();
     }
-    let store = Arc::new(store);
     for (drive, lock) in store.drives().iter().zip(locks) {
         drive.hold(lock);
     }
@@ -182,15 +174,14 @@ async fn start_on(
     }
     let scrubber = Scrubber {
         store: Arc::clone(&parts.store),
-        pace: Arc::clone(&parts.pace),
         period: settings.scrub_period,
         clock,
-        late: Arc::clone(&heartbeats.scrub),
     };
     let ended = task::spawn(async move {
         let ended = tokio::select! {
             () = scrubber.run() => Ok(()),
             () = Arc::clone(&heartbeats.orders).drain_disks() => Ok(()),
+            () = Arc::clone(&heartbeats.orders).demote_blocks() => Ok(()),
             () = follower.run() => Ok(()),
             () = renewer.run() => Ok(()),
             () = remembering => Ok(()),
@@ -222,7 +213,6 @@ struct Parts {
     own_identity: SharedIdentity,
     catalog: Arc<Catalog>,
     hotplug: Arc<Hotplug>,
-    pace: Arc<Pace>,
     flights: Flights,
     whereabouts: Arc<masters::Whereabouts>,
     pools: PoolSettings,
@@ -277,7 +267,6 @@ impl Parts {
             gate: Arc::new(gate),
             own_identity,
             catalog: Arc::new(catalog),
-            pace: Arc::new(Pace::new(settings.background_rate)),
             flights,
             whereabouts: Arc::default(),
             pools,
@@ -302,7 +291,7 @@ impl Parts {
         let follower = Follower {
             catalog: Arc::clone(&self.catalog),
             control: Pool::new(self.pools.clone()),
-            pace: Arc::clone(&self.pace),
+            store: Arc::clone(&self.store),
             // A random first delay staggers the minions. It also lets one that restarts often
             // verify its standby copy.
             scrub: (period, period / 1000 * part),
@@ -312,14 +301,12 @@ impl Parts {
         let remembered = masters::load(&self.store, self.own_identity.read().filesystem);
         let heartbeats = HeartbeatLoop {
             masters: Masters::follow(self.pools.clone(), masters, remembered),
-            scrub: Arc::new(Late::default()),
             registered,
             control: Pool::new(self.pools.clone()),
             store: Arc::clone(&self.store),
             orders: Arc::new(Orders::new(
                 Arc::clone(&self.blocks),
                 Arc::clone(&self.appender),
-                Arc::clone(&self.pace),
             )),
             fenced: Arc::clone(&self.fenced),
             gate: Arc::clone(&self.gate),
@@ -358,7 +345,6 @@ impl Parts {
             appender: Arc::clone(&self.appender),
             own_identity: Arc::clone(&self.own_identity),
             catalog: Arc::clone(&self.catalog),
-            pace: Arc::clone(&self.pace),
             flights: self.flights.clone(),
             hotplug: Arc::clone(&self.hotplug),
             whereabouts: Arc::clone(&self.whereabouts),

@@ -3,6 +3,7 @@
 //! One task retries indefinitely. If a heartbeat gets no reply, the next one repeats its updates.
 //! The minion serves without a master, but accepts capabilities only for a limited time (T6).
 
+mod report;
 mod state;
 
 use crate::masters::Whereabouts;
@@ -11,7 +12,6 @@ use crate::{
     guard::{Gate, secured},
     marker::Marker,
     orders::Orders,
-    scrub::Late,
     service::SharedIdentity,
     standby::Master,
     store::{Drive, Store},
@@ -21,10 +21,11 @@ use dfs_proto::{
     activity::{ActivityReport, Reporter},
     error::FsError,
     id::{BlockId, DiskId},
-    minion::{Heartbeat, HeartbeatAnswer, REPORT_PAGE_MAX, Registered, Registration, Report},
+    minion::{Heartbeat, HeartbeatAnswer, Observation, REPORT_PAGE_MAX, Registered, Registration},
     service::ControlClient,
     wire::{
-        Address, DialError, Masters, Pool, Revised, Target, UPKEEP_REVISION, trim_buffers, within,
+        Address, DISKS_REVISION, DialError, Masters, Pool, Revised, Target, UPKEEP_REVISION,
+        trim_buffers, within,
     },
 };
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
@@ -87,7 +88,6 @@ pub(crate) struct HeartbeatLoop {
     pub(crate) whereabouts: Arc<Whereabouts>,
     pub(crate) control: Pool<Revised<ControlClient>>,
     pub(crate) store: Arc<Store>,
-    pub(crate) scrub: Arc<Late>,
     pub(crate) orders: Arc<Orders>,
     pub(crate) fenced: Arc<Fenced>,
     pub(crate) gate: Arc<Gate>,
@@ -238,20 +238,12 @@ impl HeartbeatLoop {
         }
         let (sent, mut rearranged) = (self.gate.now(), self.store.rearranged.subscribe());
         let mut registered = self.register(master, &client).await?;
-        if let Some(access) = registered.access.take() {
-            self.gate.update(registered.filesystem, access, sent);
-        }
-        // Report lost blocks again: after a new registration the master may not know them.
-        self.failed.clear();
-        self.lost.clear();
-        self.join(&registered).await?;
-        if self.control.keyring().principal().is_some() {
-            secured::record(&self.store);
-        }
+        self.adopt(&mut registered, sent).await?;
         *outage = Outage::new();
         self.announce(master, &registered);
         let interval = Duration::from_millis(u64::from(registered.heartbeat_interval_ms.max(10)));
         let (mut ticks, mut is_described) = (tokio::time::interval(interval), false);
+        let mut observer = state::Observer::default();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -275,11 +267,41 @@ impl HeartbeatLoop {
             if revision >= UPKEEP_REVISION && !is_described {
                 is_described = self.describe(master, &client, &registered).await?;
             }
+            if revision >= DISKS_REVISION {
+                self.observe(master, &client, observer.due(&self.store, &registered))
+                    .await?;
+            }
             if self.exchange(master, &client, &registered).await? {
                 // `dfs revoke` waits for the confirmation.
                 ticks.reset_immediately();
             }
         }
+    }
+
+    /// Follows the reply to a registration that was `sent` then.
+    async fn adopt(&mut self, registered: &mut Registered, sent: Duration) -> Result<(), Ended> {
+        if let Some(access) = registered.access.take() {
+            self.gate.update(registered.filesystem, access, sent);
+        }
+        // Report lost blocks again: after a new registration the master may not know them.
+        self.failed.clear();
+        self.lost.clear();
+        self.join(registered).await?;
+        if self.control.keyring().principal().is_some() {
+            secured::record(&self.store);
+        }
+        Ok(())
+    }
+
+    async fn observe(
+        &self,
+        master: &Chosen,
+        client: &ControlClient,
+        news: Option<Observation>,
+    ) -> Result<(), Ended> {
+        let Some(news) = news else { return Ok(()) };
+        let answer = client.observe(within(TIMEOUT), news);
+        self.answered(master, master.target.call(answer).await)
     }
 
     /// Sends a heartbeat, and follows its answer. Returns whether that had new revocations.
@@ -298,7 +320,7 @@ impl HeartbeatLoop {
         trim_buffers();
         self.fenced.set(&answer.fenced);
         self.orders.carry_out(answer.orders);
-        if answer.report {
+        if answer.report && !self.store.is_starting() {
             self.report(master, client, registered).await?;
         }
         Ok(self.gate.revocations() != enforced)
@@ -477,7 +499,7 @@ impl HeartbeatLoop {
             minion: registered.minion,
             incarnation: registered.incarnation,
             disks: state::disks(&self.store),
-            scrub_late_ms: self.scrub.millis(),
+            scrub_late_ms: state::scrub_late_ms(&self.store),
             volumes: state::volumes(&self.store),
             finished: Vec::new(),
             changed: Vec::new(),
@@ -494,47 +516,6 @@ impl HeartbeatLoop {
             }
         }
         self.lost.extend(self.store.take_abandoned());
-    }
-
-    async fn report(
-        &self,
-        master: &Chosen,
-        client: &ControlClient,
-        registered: &Registered,
-    ) -> Result<(), Ended> {
-        let replicas = self.store.replicas();
-        let mut pages: Vec<_> = replicas.chunks(REPORT_PAGE_MAX).collect();
-        if pages.is_empty() {
-            pages.push(&[]);
-        }
-        let last = pages.len() - 1;
-        for (page, replicas) in pages.into_iter().enumerate() {
-            let report = Report {
-                minion: registered.minion,
-                incarnation: registered.incarnation,
-                page: u32::try_from(page).unwrap_or(u32::MAX),
-                last: page == last,
-                replicas: replicas.to_vec(),
-            };
-            let answer = master
-                .target
-                .call(client.report(within(TIMEOUT), report))
-                .await;
-            self.answered(master, answer)?;
-            if page < last && self.control.keyring().principal().is_some() {
-                // Revocations must arrive during a long report (T6). Results and orders wait,
-                // because the remaining pages predate them.
-                let sent = self.gate.now();
-                let answer = client.heartbeat(within(TIMEOUT), self.bare_heartbeat(registered));
-                if let Some(access) = self
-                    .answered(master, master.target.call(answer).await)?
-                    .access
-                {
-                    self.gate.update(registered.filesystem, access, sent);
-                }
-            }
-        }
-        Ok(())
     }
 
     fn answered<T>(

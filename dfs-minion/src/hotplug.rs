@@ -121,7 +121,8 @@ impl Hotplug {
         if !is_accepted(&*disk) && disk.open("marker").is_err() {
             return Err(DiskRefusal::Unseen);
         }
-        let has_blocks = disk.list(BLOCKS).is_ok_and(|names| !names.is_empty());
+        let has_blocks =
+            disk.open("marker").is_err() && disk.list(BLOCKS).is_ok_and(|names| !names.is_empty());
         let known = marker::look(path, &*disk, has_blocks)
             .map_err(declined)?
             .marker;

@@ -28,18 +28,23 @@ pub(crate) fn load(store: &Store, ours: Option<FilesystemId>) -> Option<Remember
     found.max_by_key(Remembered::version)
 }
 
-/// Writes each membership and mark to all disks, once the minion has `joined`. Never returns.
+/// Writes each membership to all disks, once the minion has `joined`. Never returns.
+///
+/// A new mark goes only to the fast disks, or else to the first disk, so that hard disks can sleep.
 pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl Future) {
     joined.await;
     let mut known = None;
     loop {
         let group = masters.changed(known.as_ref()).await;
         let warns = group.is_other_than(known.as_ref());
-        for drive in store
-            .drives()
-            .iter()
-            .filter(|drive| drive.failed().is_none())
-        {
+        let mut drives = store.drives();
+        drives.retain(|drive| drive.failed().is_none() && (warns || !drive.crawls()));
+        match drives.iter().any(|drive| drive.is_fast()) {
+            _ if warns => {}
+            true => drives.retain(|drive| drive.is_fast()),
+            false => drives.truncate(1),
+        }
+        for drive in &drives {
             let (drive, text) = (Arc::clone(drive), group.to_string());
             let _ = threads::blocking(move || {
                 let saved = disk::replace(

@@ -1,126 +1,104 @@
-//! The rate limiter for background work: re-replication, compaction, punching and scrubbing.
+//! Leaves programs their share of the network, and applies the optional `background-rate`.
 //!
-//! All background work on a minion shares one rate. While requests arrive, it slows to an eighth,
-//! or to half for a block with one replica left. It never stops, so repair progresses even on a
-//! minion that is always busy.
+//! While programs use this minion or one of its sources, background transfers take half of the link.
+//! The fastest recent transfer gives its speed. `store/lane.rs` shares the disks.
 
 use parking_lot::Mutex;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// Large jobs acquire budget in parts of this size, so that urgent work can interleave.
-const PART_BYTES: u32 = 1 << 20;
+use tokio::time::{Instant, sleep_until};
 
 /// How long the minion counts as busy after a request.
-const BUSY_FOR: Duration = Duration::from_millis(20);
-/// Polling interval while the minion is busy.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const BUSY_FOR: Duration = Duration::from_secs(1);
+/// A smaller transfer measures the latency instead of the speed.
+const SAMPLE_BYTES_MIN: usize = 256 << 10;
+/// Slower transfers halve the estimate of the link's speed once in this time.
+const ESTIMATE_TERM: Duration = Duration::from_secs(5);
 
-/// The share of the rate that work gets while the minion is busy.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Urgency {
-    /// An eighth of the rate.
-    Someday,
-    /// Half of the rate: data is at risk of permanent loss.
-    Now,
-}
+/// The earliest start of the next piece of work. Callers are served in arrival order.
+#[derive(Default)]
+struct Schedule(tokio::sync::Mutex<Option<Instant>>);
 
-impl Urgency {
-    fn share(self) -> u32 {
-        match self {
-            Urgency::Someday => 8,
-            Urgency::Now => 2,
+impl Schedule {
+    async fn wait(&self, bytes: usize, rate: u64) {
+        let mut next = self.0.lock().await;
+        if let Some(next) = next.filter(|next| *next > Instant::now()) {
+            sleep_until(next).await;
         }
+        let nanos = (bytes as u64).saturating_mul(1_000_000_000) / rate.max(1);
+        *next = Some(Instant::now() + Duration::from_nanos(nanos));
     }
 }
 
-/// Computes when work may proceed. Pure: the caller supplies the time.
-#[derive(Debug)]
-struct Budget {
-    /// Bytes per second on an idle minion.
-    rate: u64,
-    /// The time of the last request.
-    request: Option<Duration>,
-    /// The earliest start of the next job.
-    next: Duration,
-}
-
-impl Budget {
-    /// Returns how long the first queued job must wait before polling again, or `None` if it may
-    /// start.
-    fn wait(&self, now: Duration, bytes: usize, urgency: Urgency) -> Option<Duration> {
-        let makes_way_until = self.next + self.takes(bytes) * (urgency.share() - 1);
-        let is_busy = self.request.is_some_and(|last| now < last + BUSY_FOR);
-        match self.next.checked_sub(now) {
-            Some(early) if !early.is_zero() => Some(early),
-            _ if is_busy && now < makes_way_until => Some(POLL_INTERVAL),
-            _ => None,
-        }
-    }
-
-    /// Charges a job of `bytes` that starts now.
-    fn begin(&mut self, now: Duration, bytes: usize) {
-        self.next = now + self.takes(bytes);
-    }
-
-    fn takes(&self, bytes: usize) -> Duration {
-        let nanos = bytes as u128 * 1_000_000_000 / u128::from(self.rate);
-        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-    }
-}
-
-/// The budget shared by all background work of a minion.
+/// The limits that all background work of a minion shares.
+#[derive(Default)]
 pub(crate) struct Pace {
-    epoch: Instant,
-    budget: Mutex<Budget>,
-    /// Held by the job at the head of the wait queue.
-    turn: tokio::sync::Mutex<()>,
+    /// The administrator's limit, in bytes per second.
+    rate: Option<u64>,
+    capped: Schedule,
+    /// The time of the last request of a program.
+    request: Mutex<Option<Instant>>,
+    /// The time of the last reply of a source that programs use.
+    busy_source: Mutex<Option<Instant>>,
+    /// The link's bytes per second, and the time of that estimate.
+    link: Mutex<Option<(u64, Instant)>>,
+    shared: Schedule,
+}
+
+fn is_recent(time: &Mutex<Option<Instant>>) -> bool {
+    time.lock().is_some_and(|at| at.elapsed() < BUSY_FOR)
 }
 
 impl Pace {
-    /// Creates a limiter of `rate` bytes per second.
-    pub(crate) fn new(rate: u64) -> Pace {
+    pub(crate) fn new(rate: Option<u64>) -> Pace {
         Pace {
-            epoch: Instant::now(),
-            budget: Mutex::new(Budget {
-                rate: rate.max(1),
-                request: None,
-                next: Duration::ZERO,
-            }),
-            turn: tokio::sync::Mutex::default(),
+            rate,
+            ..Pace::default()
         }
     }
 
-    /// Records a foreground request.
+    /// Records a program's request.
     pub(crate) fn request(&self) {
-        self.budget.lock().request = Some(self.epoch.elapsed());
+        *self.request.lock() = Some(Instant::now());
     }
 
-    /// Acquires budget for reading a whole block of `bytes`, in parts.
-    pub(crate) async fn turns(&self, bytes: u32, urgency: Urgency) {
-        for _ in 0..bytes.div_ceil(PART_BYTES) {
-            self.turn(PART_BYTES as usize, urgency).await;
+    /// Records that programs use a source.
+    pub(crate) fn note_busy_source(&self) {
+        *self.busy_source.lock() = Some(Instant::now());
+    }
+
+    /// Whether programs use this minion.
+    pub(crate) fn is_busy(&self) -> bool {
+        is_recent(&self.request)
+    }
+
+    /// Waits until `bytes` of work fit the administrator's limit.
+    pub(crate) async fn turn(&self, bytes: usize) {
+        if let Some(rate) = self.rate {
+            self.capped.wait(bytes, rate).await;
         }
     }
 
-    /// Acquires budget for `bytes`. Callers are served in arrival order.
-    pub(crate) async fn turn(&self, bytes: usize, urgency: Urgency) {
-        let _turn = self.turn.lock().await;
-        loop {
-            let wait = {
-                let mut budget = self.budget.lock();
-                let now = self.epoch.elapsed();
-                let wait = budget.wait(now, bytes, urgency);
-                if wait.is_none() {
-                    budget.begin(now, bytes);
-                }
-                wait
-            };
-            match wait {
-                Some(wait) => sleep(wait).await,
-                None => return,
-            }
+    /// Waits until a transfer of `bytes` fits the share of the link.
+    pub(crate) async fn share_link(&self, bytes: usize) {
+        let link = *self.link.lock();
+        if let Some((rate, _)) = link.filter(|_| self.is_busy() || is_recent(&self.busy_source)) {
+            self.shared.wait(bytes, rate / 2).await;
         }
+    }
+
+    /// Records the time that a transfer has spent on the network.
+    pub(crate) fn note_transfer(&self, bytes: usize, took: Duration) {
+        if bytes < SAMPLE_BYTES_MIN {
+            return;
+        }
+        let rate = bytes as u128 * 1_000_000 / took.as_micros().max(1);
+        let (rate, now) = (u64::try_from(rate).unwrap_or(u64::MAX), Instant::now());
+        let mut link = self.link.lock();
+        *link = Some(match *link {
+            Some((best, at)) if rate < best && now < at + ESTIMATE_TERM => (best, at),
+            Some((best, _)) => (rate.max(best / 2), now),
+            None => (rate, now),
+        });
     }
 }
 
@@ -128,48 +106,37 @@ impl Pace {
 mod tests {
     use super::*;
 
-    const STEP: usize = 1 << 20;
-    const MS: Duration = Duration::from_millis(1);
+    const MIB: usize = 1 << 20;
 
-    /// Returns the MiB processed in ten seconds at 64 MiB/s, with one request per `every`
-    /// milliseconds.
-    fn worked(urgency: Urgency, every: u32) -> u32 {
-        let mut budget = Budget {
-            rate: 64 << 20,
-            request: None,
-            next: Duration::ZERO,
-        };
-        let mut steps = 0;
-        for ms in 0..10_000 {
-            let now = MS * ms;
-            if ms % every == 0 {
-                budget.request = Some(now);
+    /// The MiB that cross a link of 100 MiB/s in ten seconds.
+    async fn moved(pace: &Pace, has_programs: bool) -> u32 {
+        let (until, mut steps) = (Instant::now() + Duration::from_secs(10), 0);
+        while Instant::now() < until {
+            if has_programs {
+                pace.request();
             }
-            if budget.wait(now, STEP, urgency).is_none() {
-                budget.begin(now, STEP);
-                steps += 1;
-            }
+            pace.turn(MIB).await;
+            pace.share_link(MIB).await;
+            let took = Duration::from_millis(10);
+            sleep_until(Instant::now() + took).await;
+            pace.note_transfer(MIB, took);
+            steps += 1;
         }
         steps
     }
 
-    #[test]
-    fn background_work_reaches_its_rate_and_yields_to_requests() {
-        let about = |steps: u32, rate: u32| {
-            let least_and_most = rate * 9..=rate * 10 + 1;
-            assert!(least_and_most.contains(&steps), "{steps} MiB in 10 s");
-        };
-        let never = 20_000;
-        about(worked(Urgency::Someday, never), 64);
-        about(worked(Urgency::Now, never), 64);
-        about(worked(Urgency::Now, 3), 32);
-        about(worked(Urgency::Someday, 3), 8);
+    #[tokio::test(start_paused = true)]
+    async fn transfers_fill_an_idle_link_and_leave_half_to_programs() {
+        assert_eq!(moved(&Pace::default(), false).await, 1000);
+        assert!((490..=510).contains(&moved(&Pace::default(), true).await));
+        assert!((79..=82).contains(&moved(&Pace::new(Some(8 << 20)), false).await));
     }
 
-    #[test]
-    fn occasional_requests_throttle_background_work_briefly() {
-        let steps = worked(Urgency::Someday, 100);
-        // Busy for 20 ms of 100.
-        assert!((450..600).contains(&steps), "{steps} MiB in 10 s");
+    #[tokio::test(start_paused = true)]
+    async fn one_stalled_transfer_does_not_lower_the_share() {
+        let pace = Pace::default();
+        pace.note_transfer(MIB, Duration::from_millis(10));
+        pace.note_transfer(MIB, Duration::from_secs(9));
+        assert!((490..=510).contains(&moved(&pace, true).await));
     }
 }

@@ -11,9 +11,8 @@ use crate::{
     hotplug::Hotplug,
     masters,
     metrics::Verb,
-    pace::{Pace, Urgency},
     standby::Catalog,
-    store::{READ_BYTES_MAX, Store},
+    store::{Depth, READ_BYTES_MAX, Store, Work},
 };
 use dfs_host::{task, threads};
 use dfs_proto::{
@@ -23,8 +22,8 @@ use dfs_proto::{
     log::{STANDBY_PART_MAX, StandbyCopy, StandbyFile},
     payload::Payload,
     service::{
-        Append, Appended, BlockBytes, DiskChange, DiskRefusal, GivenUp, HELD_PER_ANSWER_MAX, Look,
-        Looked, Minion, RANGES_MAX,
+        Append, Appended, BackgroundBytes, BlockBytes, DiskChange, DiskRefusal, GivenUp,
+        HELD_PER_ANSWER_MAX, Look, Looked, Minion, RANGES_MAX,
     },
     wire::{Caller, Welcome, probe},
 };
@@ -32,7 +31,10 @@ use futures::future::try_join_all;
 use parking_lot::RwLock;
 use std::{sync::Arc, time::Duration};
 use tarpc::context::Context;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
 
 /// Timeout for a request's admission, for a read and for a sync.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -50,8 +52,6 @@ pub(crate) struct Service {
     pub(crate) whereabouts: Arc<masters::Whereabouts>,
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) hotplug: Arc<Hotplug>,
-    /// Throttles background work while requests arrive.
-    pub(crate) pace: Arc<Pace>,
     /// The budgets for appends in flight.
     pub(crate) flights: Flights,
     /// KiB of unsent read replies on this link. A client that stops receiving blocks no other link.
@@ -97,10 +97,14 @@ impl Service {
     /// Reads ranges at once, within the link's memory budget.
     async fn read_all(
         &self,
+        work: Option<Work>,
         block: BlockId,
         ranges: &[(u32, u32)],
     ) -> Result<Vec<BlockBytes>, BlockError> {
-        self.pace.request();
+        if work.is_none() {
+            self.store.pace.request();
+            self.store.note_read(block);
+        }
         let kib =
             |(start, end): &(u32, u32)| end.saturating_sub(*start).min(READ_BYTES_MAX) / 1024 + 128;
         // One acquisition for all ranges, or two calls could each wait for the other's part.
@@ -112,12 +116,12 @@ impl Service {
                 let permit = permits
                     .as_mut()
                     .and_then(|all| all.split(kib(range) as usize));
-                self.blocks.read(block, *range, permit)
+                self.blocks.read(work, block, *range, permit)
             });
             try_join_all(reads).await
         };
         let reading = async {
-            match timeout(WAIT_MAX, read).await {
+            match timeout(WAIT_MAX, self.store.if_known(read)).await {
                 Ok(read) => read,
                 Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
             }
@@ -131,7 +135,7 @@ impl Service {
 
 impl Minion for Service {
     async fn append(self, _: Context, append: Append) -> Result<Appended, BlockError> {
-        self.pace.request();
+        self.store.pace.request();
         let appender = Arc::clone(&self.appender);
         let holds = (append.bytes.0.len() as u64, append.chain.len());
         let appending = self.within_budget(holds, async move { appender.append(append).await });
@@ -147,7 +151,7 @@ impl Minion for Service {
         block: BlockId,
         end: u32,
     ) -> Result<(), BlockError> {
-        self.pace.request();
+        self.store.pace.request();
         let syncing = async {
             let block = self.store.block(block).ok_or(BlockError::NotHere(block))?;
             let pending = block.sync_to(end)?;
@@ -156,7 +160,10 @@ impl Minion for Service {
                 Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
             }
         };
-        self.store.metrics.time(Verb::Sync, syncing).await
+        self.store
+            .metrics
+            .time(Verb::Sync, self.store.if_known(syncing))
+            .await
     }
 
     async fn read(
@@ -167,8 +174,27 @@ impl Minion for Service {
         start: u32,
         end: u32,
     ) -> Result<BlockBytes, BlockError> {
-        let mut read = self.read_all(block, &[(start, end)]).await?;
+        let mut read = self.read_all(None, block, &[(start, end)]).await?;
         Ok(read.pop().expect("one for each range"))
+    }
+
+    async fn read_in_background(
+        self,
+        _: Context,
+        _: Capability,
+        block: BlockId,
+        start: u32,
+        end: u32,
+    ) -> Result<BackgroundBytes, BlockError> {
+        let began = Instant::now();
+        let mut read = self
+            .read_all(Some(Work::Repair), block, &[(start, end)])
+            .await?;
+        Ok(BackgroundBytes {
+            read: read.pop().expect("one for each range"),
+            took: began.elapsed(),
+            is_busy: self.store.pace.is_busy(),
+        })
     }
 
     async fn read_ranges(
@@ -185,7 +211,7 @@ impl Minion for Service {
             let why = format!("a read has at most {RANGES_MAX} ranges, with 1 MiB in all");
             return Err(BlockError::Malformed(why));
         }
-        self.read_all(block, &ranges).await
+        self.read_all(None, block, &ranges).await
     }
 
     async fn measure(
@@ -194,9 +220,12 @@ impl Minion for Service {
         _: Capability,
         block: BlockId,
     ) -> Result<ReplicaState, BlockError> {
-        let there = self.store.block(block).ok_or(BlockError::NotHere(block))?;
-        there.in_service()?;
-        there.replica().ok_or(BlockError::NotHere(block))
+        let measuring = async {
+            let there = self.store.block(block).ok_or(BlockError::NotHere(block))?;
+            there.in_service()?;
+            there.replica().ok_or(BlockError::NotHere(block))
+        };
+        self.store.if_known(measuring).await
     }
 
     async fn given_up(
@@ -205,7 +234,7 @@ impl Minion for Service {
         _: Capability,
         block: BlockId,
     ) -> Result<GivenUp, BlockError> {
-        self.blocks.given_up(block).await
+        self.store.if_known(self.blocks.given_up(block)).await
     }
 
     async fn cuts(
@@ -224,11 +253,12 @@ impl Minion for Service {
         block: BlockId,
         look: Look,
     ) -> Result<Looked, BlockError> {
-        if look.read && !look.hurry {
-            let length = self.store.replica(block).map_or(0, |there| there.length);
-            self.pace.turns(length, Urgency::Someday).await;
-        }
-        self.store.look(block, look.read).await
+        let depth = match (look.read, look.hurry) {
+            (false, _) => Depth::Outline,
+            (true, true) => Depth::Bytes,
+            (true, false) => Depth::Paced(Work::Verification),
+        };
+        self.store.if_known(self.store.look(block, depth)).await
     }
 
     async fn held(
@@ -239,6 +269,7 @@ impl Minion for Service {
         limit: u32,
     ) -> Result<Vec<ReplicaState>, BlockError> {
         let limit = usize::try_from(limit.min(HELD_PER_ANSWER_MAX)).unwrap_or(usize::MAX);
+        self.store.require_started()?;
         let mut held = self.store.replicas();
         held.drain(..held.partition_point(|replica| replica.block <= after));
         held.truncate(limit);

@@ -64,10 +64,10 @@ pub struct Settings {
     #[arg(long, value_name = "BYTES", default_value = "48MiB", value_parser = parse_bytes)]
     pub flight: u64,
 
-    /// Bytes per second for re-replication, compaction and other background work; under load an
-    /// eighth of it, or half for a block with one replica left
-    #[arg(long, value_name = "BYTES", default_value = "64MiB", value_parser = parse_bytes)]
-    pub background_rate: u64,
+    /// Most bytes per second for re-replication, scrubbing and other background work [default: a
+    /// share of each disk and of the network]
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    pub background_rate: Option<u64>,
 
     /// Period in which every block is read and verified once
     #[arg(long, value_name = "TIME", default_value = "14d", value_parser = parse_period)]
@@ -129,7 +129,7 @@ impl Settings {
     /// Rejects settings that a minion cannot run with.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self.background_rate {
-            rate if rate < BACKGROUND_RATE_MIN => Err(format!(
+            Some(rate) if rate < BACKGROUND_RATE_MIN => Err(format!(
                 "--background-rate {rate} is too low: re-replication would take too long; set \
                  at least 8MiB"
             )),
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(settings.data.len(), 2);
         assert_eq!(settings.reserve, Some(1 << 30));
         assert_eq!(settings.flight, 48 << 20);
-        assert_eq!(settings.background_rate, 64 << 20);
+        assert_eq!(settings.background_rate, None);
         assert_eq!(settings.scrub_period, Duration::from_hours(14 * 24));
     }
 }

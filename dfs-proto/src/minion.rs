@@ -145,6 +145,34 @@ pub struct Description {
     pub open: Vec<BlockId>,
 }
 
+/// A minion's judgement of its disks, and the blocks that programs read.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Observation {
+    /// The sender.
+    pub minion: MinionId,
+    /// The incarnation of its registration.
+    pub incarnation: u64,
+    /// Its disks.
+    pub disks: Vec<(DiskId, DiskNote)>,
+    /// Open blocks on crawling disks, which their writers should seal.
+    pub open: Vec<BlockId>,
+    /// Copies that programs have read since the last observation.
+    pub read: Vec<BlockId>,
+}
+
+/// The class and the speed of a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskNote {
+    /// Whether its class is fast, as that of an SSD.
+    pub is_fast: bool,
+    /// Whether the minion is still finding its blocks.
+    pub is_starting: bool,
+    /// Whether it is far slower than the other disks of its class, and gets no new blocks.
+    pub crawls: bool,
+    /// Whether a write or sync has been running for several seconds.
+    pub hangs: bool,
+}
+
 /// Why a minion cannot empty a disk. It reports the greatest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum DrainObstacle {
@@ -232,7 +260,7 @@ pub enum Task {
         session: SessionId,
         /// The sealed length in payload bytes.
         length: u32,
-        /// Whether at most one other copy exists. An urgent copy yields less to foreground I/O.
+        /// Whether it restores a missing copy. An urgent copy yields less to programs than a move.
         urgent: bool,
         /// Source minions and their addresses, in order of preference. If empty, the minion only
         /// verifies its own replica and reports it if intact.
@@ -257,7 +285,7 @@ pub enum Task {
     Rebuild {
         /// Payload bytes.
         length: u32,
-        /// Whether one more loss would lose the block.
+        /// As for `Copy`.
         urgent: bool,
     },
     /// Report the manifest of a shard that the master does not know.

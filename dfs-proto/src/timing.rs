@@ -13,7 +13,7 @@ pub const LEASE_USED_FOR: Duration = Duration::from_secs(270);
 /// How long the master recalls that lease. The difference covers drift and the reply's latency.
 pub const LEASE_RECALLED_FOR: Duration = Duration::from_secs(330);
 
-/// A minion's timeout for copying or compacting a whole block, at the lowest background rate.
+/// A minion's timeout for its work on a whole block, without the wait for its turn.
 pub const BLOCK_COPY_MAX: Duration = Duration::from_secs(400);
 /// How long the master waits for that copy, before it orders another.
 pub const BLOCK_COPY_AWAITED: Duration = Duration::from_secs(500);

@@ -128,7 +128,7 @@ const LAYERS: &[(&str, Layers)] = &[
         "dfs-minion",
         &[
             (0, &["config", "settings", "metrics", "pace", "flights"]),
-            (1, &["format", "marker"]),
+            (1, &["fetch", "format", "marker"]),
             (2, &["store"]),
             (
                 3,

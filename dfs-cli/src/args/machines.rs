@@ -159,6 +159,14 @@ pub(crate) struct DiskAdd {
     /// Then drain this data directory if it still works, and remove it
     #[arg(long, value_name = "OLD")]
     pub(crate) replace: Option<PathBuf>,
+
+    /// Treat the disk as an SSD, which gets new data first [default: as the kernel says]
+    #[arg(long, conflicts_with = "slow")]
+    pub(crate) fast: bool,
+
+    /// Treat the disk as a hard disk, which gets older data
+    #[arg(long)]
+    pub(crate) slow: bool,
 }
 
 #[derive(Debug, Args)]

@@ -16,6 +16,7 @@ use dfs_proto::{
     service::{Erased, Erasing, Forgotten, Subject},
     wire::within,
 };
+use futures::future::OptionFuture;
 use std::{
     hash::{BuildHasher, RandomState},
     io::Write,
@@ -107,6 +108,12 @@ pub(crate) async fn run(
         out,
         format!("{path}: forgot the past of {files}; up to {bytes} become free"),
     )?;
+    if forgotten.bytes > 0 && has_stripes(&target).await {
+        print(
+            out,
+            "Cold data frees less: it is compressed, and a block shrinks only once a sixteenth of it is gone.",
+        )?;
+    }
     if !changed.is_empty() {
         let names = Vec::from_iter(changed.iter().map(|name| printable(name.as_bytes())));
         print(
@@ -134,4 +141,12 @@ pub(crate) async fn run(
             count(foreign, "file")
         ))),
     }
+}
+
+/// Whether some data is known to be coded.
+async fn has_stripes(target: &Target) -> bool {
+    let is_known = target.admin.has_upkeep();
+    let condition = OptionFuture::from(is_known.then(|| target.admin.condition(false))).await;
+    let cold = condition.and_then(|condition| condition.ok()?.cold);
+    cold.is_some_and(|cold| !cold.shapes.is_empty())
 }

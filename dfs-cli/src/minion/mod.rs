@@ -10,7 +10,7 @@ use crate::{
     text::{count, print},
 };
 use dfs_host::progress::{Progress, Unit};
-use dfs_host::report::{is_drained, last_copies_lines, minion_drain_note};
+use dfs_host::report::{is_drained, kind, last_copies_lines, minion_drain_note};
 use dfs_proto::{error::FsError, id::MinionId, service::Alarm};
 use std::{
     io::{self, IsTerminal, Write},
@@ -99,7 +99,17 @@ pub(crate) async fn await_drained(
     let (mut printed, mut progress, mut obstacles) = (None, None, Obstacles::default());
     loop {
         // Reconnect for each poll, because the master may have been replaced.
-        let status = through_outage(OUTAGE_MAX, async || connect().await?.status().await).await?;
+        let ask = async || {
+            let admin = connect().await?;
+            match admin.has_upkeep() {
+                true => admin
+                    .condition(false)
+                    .await
+                    .map(|all| (all.status, all.fleet.notes)),
+                false => admin.status().await.map(|status| (status, Vec::new())),
+            }
+        };
+        let (status, notes) = through_outage(OUTAGE_MAX, ask).await?;
         let found = status.minions.iter().find(|one| one.minion == minion);
         let Some(one) = found.filter(|one| one.drains) else {
             return Err(Failure::NotDrained(minion));
@@ -107,7 +117,10 @@ pub(crate) async fn await_drained(
         if is_drained(one, &status) {
             return Ok(());
         }
-        obstacles.observe(minion_drain_note(&status, one).filter(|_| status.surveyed));
+        let own = (kind::DRAIN_WAITS.to_owned(), minion.to_string());
+        let note = notes.into_iter().find(|note| note.key() == own);
+        let note = note.or_else(|| minion_drain_note(&status, one, false));
+        obstacles.observe(note.filter(|_| status.surveyed));
         let left = status.surveyed.then_some(one.replicas);
         if let Some(left) = left.filter(|left| printed != Some(*left)) {
             let begin = || Progress::begin("replicas moved", Unit::Items, Some(left));

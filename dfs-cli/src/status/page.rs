@@ -287,6 +287,11 @@ fn repairs(status: &Status) -> String {
     };
     let pace = match repairs.left_ms {
         None => String::new(),
+        Some(left) if repairs.wanting > 0 => format!(
+            ", {}/s, protected again in about {}",
+            show_bytes(repairs.bytes_per_s),
+            span(left)
+        ),
         Some(left) => format!(
             ", {}/s, about {} left",
             show_bytes(repairs.bytes_per_s),
@@ -444,7 +449,7 @@ mod tests {
             "disk /data of minion 2 is out of service: input/output error",
             "  1 block with no good copy\n  12 blocks with 1 good copy left\n  600 blocks with 2 good copies left\n  2 damaged replicas",
             "3  draining",
-            "repair: 1 block to be copied, 1 under way, 40.0 MiB/s, about 3 min left; 77 made \
+            "repair: 1 block to be copied, 1 under way, 40.0 MiB/s, protected again in about 3 min; 77 made \
              since the master started (3.00 GiB)",
             "ALARM  The disk of the master is full.\n       Delete files",
         ] {

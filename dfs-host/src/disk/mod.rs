@@ -11,6 +11,7 @@
 //! directory and may include one folder (`blocks/000000000000002a`).
 
 mod broken;
+mod device;
 mod real;
 #[cfg(any(test, fuzzing, feature = "simulation"))]
 mod simulated;
@@ -71,6 +72,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Identifies the underlying file system among those of all running machines. Does not block.
     fn volume(&self) -> Option<u64> {
         None
+    }
+
+    /// Whether the kernel calls the device a spinning disk.
+    fn is_rotational(&self) -> bool {
+        false
     }
 
     /// Detaches all open files from the file system, so that it can be unmounted. Every later call

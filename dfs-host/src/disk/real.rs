@@ -3,7 +3,7 @@
 //! It continues short reads and writes, retries interrupted calls, and adds the path to errors. It
 //! never retries a failed sync: the kernel reports the failure once and may have dropped the bytes.
 
-use super::{Disk, DiskFile, DiskSpace, syscalls};
+use super::{Disk, DiskFile, DiskSpace, device, syscalls};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use parking_lot::Mutex;
 use std::{
@@ -16,6 +16,9 @@ use std::{
     path::{Path, PathBuf},
     sync::{Arc, Weak},
 };
+
+/// A read of this size, or this close behind the last one, gains from the kernel's read-ahead.
+const SEQUENTIAL_BYTES: u64 = 256 << 10;
 
 /// The files below one directory of the machine.
 pub struct RealDisk {
@@ -52,9 +55,10 @@ impl RealDisk {
     ) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.path(name)?;
         let file = Arc::new(RealFile {
-            file: options.open(&path).map_err(named(verb, &path))?,
+            file: open_quietly(options, &path).map_err(named(verb, &path))?,
             path,
             sync_failed: Mutex::new(false),
+            last_read: Mutex::default(),
         });
         let mut open = self.open.lock();
         let open = open.as_mut().ok_or_else(released)?;
@@ -64,6 +68,14 @@ impl RealDisk {
         }
         open.push(Arc::downgrade(&file));
         Ok(file)
+    }
+}
+
+/// Opens a file so that reads write no access time. Only its owner may ask for that.
+fn open_quietly(options: &OpenOptions, path: &Path) -> io::Result<File> {
+    match options.clone().custom_flags(libc::O_NOATIME).open(path) {
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => options.open(path),
+        opened => opened,
     }
 }
 
@@ -95,7 +107,7 @@ impl Disk for RealDisk {
     }
 
     fn open_to_lend(&self, name: &str) -> io::Result<File> {
-        let file = File::open(self.path(name)?)?;
+        let file = open_quietly(File::options().read(true), &self.path(name)?)?;
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
         Ok(file)
     }
@@ -147,6 +159,10 @@ impl Disk for RealDisk {
         self.volume
     }
 
+    fn is_rotational(&self) -> bool {
+        device::is_rotational(&self.root)
+    }
+
     fn release(&self) {
         let Some(files) = self.open.lock().take() else {
             return;
@@ -181,15 +197,39 @@ struct RealFile {
     /// Whether a sync has failed. The kernel reports the failure once and lets the next sync
     /// succeed.
     sync_failed: Mutex<bool>,
+    /// The offset of the last read, and whether read-ahead is off.
+    last_read: Mutex<(u64, bool)>,
+}
+
+impl RealFile {
+    /// Turns read-ahead off for small, scattered reads.
+    fn advise(&self, offset: u64, len: usize) {
+        let mut last = self.last_read.lock();
+        if offset == last.0 {
+            return;
+        }
+        let is_scattered =
+            (len as u64) < SEQUENTIAL_BYTES && offset.wrapping_sub(last.0) > SEQUENTIAL_BYTES;
+        if std::mem::replace(&mut *last, (offset, is_scattered)).1 != is_scattered {
+            let advice = match is_scattered {
+                true => PosixFadviseAdvice::POSIX_FADV_RANDOM,
+                false => PosixFadviseAdvice::POSIX_FADV_NORMAL,
+            };
+            // Without the advice, the read only costs more.
+            let _ = posix_fadvise(&self.file, 0, 0, advice);
+        }
+    }
 }
 
 impl DiskFile for RealFile {
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.advise(offset, into.len());
         fill(into, offset, |rest, at| self.file.read_at(rest, at))
             .map_err(named("read", &self.path))
     }
 
     fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.advise(offset, into.len());
         read_cached_at(&self.file, into, offset).map_err(|error| match error.raw_os_error() {
             // The file system has no non-blocking reads, so the caller must use a blocking one.
             Some(libc::EOPNOTSUPP) => io::ErrorKind::WouldBlock.into(),

@@ -6,8 +6,12 @@ use dfs_proto::{
     service::{Alarm, MinionStatus, Status},
 };
 
-/// The note about a draining minion whose replicas cannot move.
-pub fn minion_drain_note(status: &Status, minion: &MinionStatus) -> Option<Alarm> {
+/// The note about a draining minion whose replicas cannot move. `is_cramped` says so of its shards.
+pub fn minion_drain_note(
+    status: &Status,
+    minion: &MinionStatus,
+    is_cramped: bool,
+) -> Option<Alarm> {
     let repairs = &status.repairs;
     if !minion.drains || minion.replicas == 0 || repairs.wanting + repairs.under_way > 0 {
         return None;
@@ -34,6 +38,10 @@ pub fn minion_drain_note(status: &Status, minion: &MinionStatus) -> Option<Alarm
     if status.damaged_replicas > 0 {
         whys.push("some replicas are damaged".to_owned());
         cures.push("remove the files that have no intact copy".to_owned());
+    }
+    if is_cramped {
+        whys.push("narrower stripes would fill the other disks".to_owned());
+        cures.push("delete files, add disks".to_owned());
     }
     let problem = Problem::DrainWaits {
         subject: minion.minion.to_string(),

@@ -316,7 +316,7 @@ problems! {
     ).about(minion);
     ScrubLate SCRUB_LATE "scrub_late" { minion: MinionId, host: String, days: u64 } => say(
         format!("Minion {minion} on {host} is {days} d behind with scrubbing: bit rot may go unnoticed."),
-        format!("It catches up by itself; if it does not, raise its `background-rate`, and restart it with {}.", advice::restart("minion")),
+        format!("It catches up by itself. If it does not, raise its `scrub-period` or any `background-rate`, and restart it with {}.", advice::restart("minion")),
     ).about(minion);
     DiskFailed DISK_FAILED "disk_failed" { minion: MinionId, host: String, path: String, why: String, is_last: bool } => say(
         format!("Disk {path} of minion {minion} on {host} is out of service: {why}."),
@@ -334,6 +334,14 @@ problems! {
         format!("Disk {paths} of minion {minion} on {host} has not finished a write for {}.", span(waited_ms)),
         "Check that disk with `sudo dmesg` there, and whether a backup has frozen its file system.",
     ).about(minion);
+    DiskSlow DISK_SLOW "disk_slow" { minion: MinionId, host: String, path: String } => say(
+        format!("Disk {path} of minion {minion} on {host} is over ten times slower than the others there, and gets no new blocks."),
+        format!("Check it with `sudo dmesg` on {host}. If it stays slow, empty it there with `sudo dfs disk drain {}`.", shell_word(&path)),
+    ).about(format!("{minion}:{path}"));
+    DiskStarting DISK_STARTING "disk_starting" { minion: MinionId, host: String, path: String } => say(
+        format!("Minion {minion} on {host} is still finding the blocks of disk {path}."),
+        "No action is needed while its replicas grow in `dfs disk list`. Otherwise check that disk with `sudo dmesg` there.",
+    ).about(format!("{minion}:{path}"));
     DrainWaits DRAIN_WAITS "drain_waits" { subject: String, drained: String, why: String, cure: String, undo: String } => say(
         format!("The drain of {drained} waits: {why}."),
         format!("To continue, {cure}. To cancel it, run `sudo dfs {undo}`."),

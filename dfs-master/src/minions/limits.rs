@@ -5,7 +5,9 @@
 
 use dfs_proto::{
     error::FsError,
-    minion::{Description, DiskState, Heartbeat, REPORT_PAGE_MAX, Registration, Report},
+    minion::{
+        Description, DiskState, Heartbeat, Observation, REPORT_PAGE_MAX, Registration, Report,
+    },
     mount::MountHealth,
     session::{BadReplica, SessionHello},
 };
@@ -57,6 +59,13 @@ pub(crate) fn report(report: &Report) -> Result<(), FsError> {
 pub(crate) fn description(description: &Description) -> Result<(), FsError> {
     at_most(description.drains.len(), DISKS_MAX, "drains")?;
     at_most(description.open.len(), REPORT_PAGE_MAX, "open blocks")
+}
+
+/// Rejects an oversized observation.
+pub(crate) fn observation(observation: &Observation) -> Result<(), FsError> {
+    at_most(observation.disks.len(), DISKS_MAX, "disks")?;
+    at_most(observation.open.len(), REPORT_PAGE_MAX, "open blocks")?;
+    at_most(observation.read.len(), REPORT_PAGE_MAX, "read blocks")
 }
 
 /// Trims the texts and figures of a mount's report.

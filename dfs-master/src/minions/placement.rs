@@ -13,6 +13,8 @@ pub struct Candidate {
     pub rack: String,
     /// The largest free space on any one of its disks, in bytes.
     pub free: u64,
+    /// The free space on all its disks.
+    pub weight: u64,
     /// The minion's liveness.
     pub liveness: Liveness,
 }
@@ -113,7 +115,7 @@ fn pick<'a>(
 fn weight(candidate: &Candidate, turn: u64) -> f64 {
     let mixed = mix(turn ^ mix(u64::from(candidate.minion.0)));
     let uniform = ((mixed >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
-    uniform.ln() / (candidate.free.max(1) as f64)
+    uniform.ln() / (candidate.weight.max(1) as f64)
 }
 
 #[cfg(test)]
@@ -129,6 +131,7 @@ mod tests {
             host,
             rack,
             free,
+            weight: free,
             liveness,
         }
     }
@@ -209,7 +212,11 @@ mod tests {
         let all = [
             candidate(1, 1, 0, 1000, Liveness::Alive),
             candidate(2, 2, 0, 1000, Liveness::Alive),
-            candidate(3, 3, 0, 2000, Liveness::Alive),
+            // Two disks.
+            Candidate {
+                weight: 2000,
+                ..candidate(3, 3, 0, 1000, Liveness::Alive)
+            },
         ];
         let mut counts = [0u32; 4];
         for turn in 0..4000 {

@@ -3,7 +3,7 @@
 use super::{liveness::LivenessTimeouts, placement::Candidate};
 use dfs_proto::{
     id::{DiskId, MinionId},
-    minion::{DiskState, DrainObstacle, Liveness, MinionEntry, Registration},
+    minion::{DiskNote, DiskState, DrainObstacle, Liveness, MinionEntry, Registration},
 };
 use std::net::IpAddr;
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
@@ -43,6 +43,8 @@ pub struct Member {
     pub age: Option<Duration>,
     /// The disks that it empties, each with the reason why it waits.
     pub disk_drains: BTreeMap<DiskId, Option<DrainObstacle>>,
+    /// The class and speed of each disk, unless its build is earlier.
+    pub disk_notes: BTreeMap<DiskId, DiskNote>,
 }
 
 impl Member {
@@ -78,6 +80,11 @@ impl Member {
     pub fn largest_free(&self) -> u64 {
         let working = self.disks.iter().filter(|d| d.failed.is_none());
         working.map(|d| d.bytes_free).max().unwrap_or(0)
+    }
+
+    /// The number of working disks.
+    pub fn working_disks(&self) -> usize {
+        self.disks.iter().filter(|d| d.failed.is_none()).count()
     }
 
     /// Converts `bytes` to thousandths of the minion's capacity, capped at 1000.
@@ -127,6 +134,7 @@ impl Roster {
             origin: Default::default(),
             age: None,
             disk_drains: BTreeMap::new(),
+            disk_notes: BTreeMap::new(),
             drains: self.get(minion).is_some_and(|known| known.drains),
         };
         self.members.insert(minion, member);
@@ -281,6 +289,22 @@ impl Roster {
         self.iter().map(entry).collect()
     }
 
+    /// The notes on the working disks, each with its minion and path.
+    pub fn disk_notes(&self) -> Vec<(MinionId, String, DiskNote)> {
+        let mut all = Vec::new();
+        for (minion, member) in self.iter() {
+            let working = member.disks.iter().filter(|disk| disk.failed.is_none());
+            all.extend(working.filter_map(|disk| {
+                Some((
+                    minion,
+                    disk.path.clone(),
+                    *member.disk_notes.get(&disk.disk)?,
+                ))
+            }));
+        }
+        all
+    }
+
     /// Returns the placement candidates: all minions that are not draining.
     pub fn candidates(&self) -> Vec<Candidate> {
         let candidate = |(minion, member): (MinionId, &Member)| Candidate {
@@ -288,6 +312,7 @@ impl Roster {
             host: member.registration.host.clone(),
             rack: member.registration.rack.clone(),
             free: member.largest_free(),
+            weight: member.free(),
             liveness: member.liveness,
         };
         let stay = self.iter().filter(|(_, member)| !member.drains);

@@ -128,8 +128,5 @@ async fn drop_decided(repair: &Repair) -> Result<(), FsError> {
             }
         }
     }
-    if !dropped.is_empty() {
-        repair.act(Act::Replicas(dropped)).await?;
-    }
-    Ok(())
+    repair.log_news(dropped).await
 }

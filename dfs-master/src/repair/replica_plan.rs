@@ -41,6 +41,10 @@ pub(crate) struct RepairMinion {
     pub free: u64,
     /// Its usage, in thousandths of its capacity.
     pub fill: u32,
+    /// The bytes of its block files.
+    pub used: u64,
+    /// The bytes that those may reach before writes fail.
+    pub usable: u64,
     /// The size of one block, in thousandths of its capacity.
     pub share: u32,
     /// The minion is draining: it gets no replicas, and its own must move away.

@@ -28,6 +28,8 @@ fn minion(number: u32) -> RepairMinion {
         has_disk: true,
         free: 1000 - u64::from(number),
         fill: number,
+        used: 0,
+        usable: 0,
         share: 0,
         leaves: false,
         is_away: false,

@@ -35,9 +35,9 @@ impl Replicas {
     /// Records a damaged replica.
     pub fn note_damaged(&self, block: BlockId, minion: MinionId) {
         let mut damaged = self.damaged.lock();
-        if damaged.len() < DAMAGED_MAX {
-            damaged.insert((block, minion));
-        }
+        let is_new = damaged.len() < DAMAGED_MAX && damaged.insert((block, minion));
+        drop(damaged);
+        self.survey.lock().touch(is_new.then_some(block));
     }
 
     /// Whether a replica is known to be damaged.

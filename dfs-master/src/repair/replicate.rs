@@ -3,48 +3,60 @@
 use super::{
     cold::{PlacementInputs, upkeep::Upkeep},
     replica_plan::{MOVED, ReplicaPlan, replica_plan},
-    state::{PAGE, Repair, STEPS_MAX},
-    survey::Use,
+    state::Repair,
 };
-use crate::paged;
-use dfs_host::paging;
 use dfs_meta::{
-    cold::{Form, form, forms},
-    command::{Act, ReplicaNews},
-    reader::{BlockRow, Reader},
+    cold::{Form, form},
+    command::ReplicaNews,
+    reader::{BlockRow, ReplicaHealth},
 };
 use dfs_proto::{
+    checksum::mix,
     error::FsError,
     id::{BlockId, MinionId},
-    minion::{Liveness, Task},
+    minion::Task,
 };
-use std::collections::BTreeMap;
 
 /// Maximum queued blocks examined per tick.
 const EXAMINED_MAX: usize = 256;
-/// Maximum replicas dropped per tick.
-const DROPPED_MAX: usize = 256;
+/// The most sets of replicas without a plan that one page remembers.
+const QUIET_MAX: usize = 8;
 
-/// The replicas that a survey step has selected for removal.
+/// The steps that a page of blocks needs.
 #[derive(Default)]
 pub(super) struct Found {
     /// The steps of coded blocks.
-    upkeep: Upkeep,
+    pub(super) upkeep: Upkeep,
     /// Replicas to mark as surplus.
     give_up: Vec<(BlockId, MinionId, u32)>,
     /// Leftover replicas to delete from their minions.
     remove: Vec<(BlockId, Vec<MinionId>, u32)>,
+    /// Whether a block was queued for a copy.
+    pub(super) has_queued: bool,
 }
 
 impl Found {
     /// Plans the repair of a page of blocks.
-    fn look(
+    pub(super) fn look(
         &mut self,
         repair: &Repair,
         page: &[Form],
         inputs: &PlacementInputs<'_>,
     ) -> Result<(), FsError> {
+        let (is_intact, mut quiet) = (
+            repair.replicas.damaged.lock().is_empty(),
+            Vec::<&BlockRow>::new(),
+        );
         for form @ Form { block, row, stripe } in page {
+            // Without damage, blocks with the same replicas have the same plan.
+            let is_plain = is_intact && stripe.is_none() && row.sealed() > Some(0);
+            if is_plain
+                && quiet
+                    .iter()
+                    .any(|one| one.wants == row.wants && one.replicas == row.replicas)
+            {
+                continue;
+            }
             let wants_copies = match stripe {
                 Some(stripe) => self.upkeep.look(inputs, form, stripe)?,
                 None => true,
@@ -56,46 +68,51 @@ impl Found {
             };
             let mut jobs = repair.jobs.lock();
             match replica_plan {
-                ReplicaPlan::Copy { left, .. } => jobs.want_copy(*block, left),
-                ReplicaPlan::Nothing => jobs.dequeue_copy(*block),
-                ReplicaPlan::GiveUp(minion) => {
-                    jobs.dequeue_copy(*block);
-                    if self.give_up.len() < DROPPED_MAX {
-                        self.give_up.push((*block, minion, row.placement));
-                    }
+                ReplicaPlan::Copy { left, .. } => {
+                    jobs.want_copy(*block, left);
+                    self.has_queued = true;
+                    continue;
                 }
-                ReplicaPlan::Remove(minions) => {
-                    jobs.dequeue_copy(*block);
-                    if self.remove.len() < DROPPED_MAX {
-                        self.remove.push((*block, minions, row.placement));
-                    }
+                ReplicaPlan::Nothing
+                    if is_plain && quiet.len() < QUIET_MAX && !jobs.has_backlog() =>
+                {
+                    quiet.push(row)
                 }
+                ReplicaPlan::Nothing => {}
+                ReplicaPlan::GiveUp(minion) => self.give_up.push((*block, minion, row.placement)),
+                ReplicaPlan::Remove(minions) => self.remove.push((*block, minions, row.placement)),
             }
+            jobs.dequeue_copy(*block);
         }
         Ok(())
     }
 
-    /// Logs the surplus replicas and orders the deletions.
-    async fn act(self, repair: &Repair, inputs: &PlacementInputs<'_>) -> Result<(), FsError> {
+    /// Logs the surplus replicas and orders the deletions. Another round follows, for any that did not fit.
+    pub(super) async fn act(
+        self,
+        repair: &Repair,
+        inputs: &PlacementInputs<'_>,
+    ) -> Result<(), FsError> {
         let Found {
             upkeep,
             give_up,
             remove,
+            ..
         } = self;
+        if !give_up.is_empty() || !remove.is_empty() || !upkeep.is_empty() {
+            repair.replicas.survey.lock().stir();
+        }
         // Masters with unequal settings would drop and copy the same replicas in turns.
-        if !give_up.is_empty() && !repair.host.has_unequal_settings() {
+        if !repair.host.has_unequal_settings() {
             let news = give_up.into_iter().map(|(block, minion, placement)| {
                 tracing::debug!(%block, %minion, "dropping a surplus replica");
                 (block, minion, ReplicaNews::Surplus { placement })
             });
-            repair.act(Act::Replicas(news.collect())).await?;
+            repair.log_news(news.collect()).await?;
         }
         if !remove.is_empty() {
             repair.settled().await?;
-            let gone = order_removal(repair, remove)?;
-            if !gone.is_empty() {
-                repair.act(Act::Replicas(gone)).await?;
-            }
+            repair.log_news(order_removal(repair, remove)?).await?;
         }
         upkeep.act(inputs).await
     }
@@ -152,10 +169,16 @@ fn order_removal(
 
 /// Orders idle minions to copy the blocks with the fewest replicas.
 pub(crate) async fn advance_copies(repair: &Repair) -> Result<(), FsError> {
-    let now = repair.now();
+    let (_alone, now) = (repair.ordering.lock().await, repair.now());
     let timed_out = {
         let roster = repair.minions.roster.lock();
         let mut jobs = repair.jobs.lock();
+        let described = roster
+            .iter()
+            .filter(|(_, member)| !member.disk_notes.is_empty());
+        jobs.disks = described
+            .map(|(minion, member)| (minion, member.working_disks()))
+            .collect();
         jobs.expire_copies(now, |minion| !roster.is_alive(minion))
     };
     for (block, minion) in timed_out {
@@ -211,7 +234,16 @@ fn order(
 ) {
     let Some(length) = row.sealed() else { return };
     let sources = {
-        let roster = repair.minions.roster.lock();
+        let (roster, mut from) = (repair.minions.roster.lock(), from.to_vec());
+        // The intact replicas take turns as the first source.
+        let is_good = |minion: &&MinionId| {
+            roster.get(**minion).is_some_and(|member| member.serves())
+                && row.replicas.contains(&(**minion, ReplicaHealth::Whole))
+                && !repair.replicas.is_damaged(block, **minion)
+        };
+        let good = from.iter().take_while(is_good).count();
+        let turn = mix(block.0).checked_rem(good as u64).unwrap_or(0);
+        from[..good].rotate_left(usize::try_from(turn).unwrap_or(0));
         let addresses = |minion: &MinionId| {
             let member = roster.get(*minion);
             member.map_or_else(Vec::new, |m| m.registration.addresses.clone())
@@ -224,91 +256,8 @@ fn order(
     let task = Task::Copy {
         session: row.session,
         length,
-        urgent: left <= 1,
+        urgent: left != MOVED,
         sources,
     };
     repair.jobs.lock().order_copy(block, to, task, repair.now());
-}
-
-/// Preloads the survey's next pages, and returns their number. A block that lacks copies needs a
-/// read of its own, so a leader that is paging takes fewer of those.
-async fn preload_survey(repair: &Repair) -> Result<usize, FsError> {
-    let from = repair.replicas.survey.lock().after.unwrap_or(BlockId(0));
-    let usual = repair.minions.copies(None).wanted as usize;
-    let (alive, stay) = {
-        let roster = repair.minions.roster.lock();
-        let alive = roster
-            .iter()
-            .map(|(minion, _)| minion)
-            .filter(|one| roster.is_alive(*one));
-        (Vec::from_iter(alive), roster.staying())
-    };
-    let lacking_max = if paging::is_active() {
-        EXAMINED_MAX
-    } else {
-        usize::MAX
-    };
-    let read = move |reader: &Reader| {
-        let (mut after, mut lacking) = (from, 0);
-        for pages in 1..=STEPS_MAX {
-            let page = forms(&reader.view_tables(), after, PAGE)?;
-            let Some(last) = page.last() else { break };
-            after = last.block;
-            for form in &page {
-                if form.copies(|_, minion| alive.contains(&minion))
-                    < form.row.wants.copies(usual, stay)
-                {
-                    reader.is_used(form.block)?;
-                    lacking += 1;
-                }
-            }
-            if lacking > lacking_max {
-                return Ok(pages);
-            }
-        }
-        Ok(STEPS_MAX)
-    };
-    paged::query(&repair.reader, read).await
-}
-
-/// Counts the replicas of the next blocks, and plans the steps that they need.
-pub(crate) async fn survey(repair: &Repair) -> Result<(), FsError> {
-    let pages = preload_survey(repair).await?;
-    let inputs = PlacementInputs::of(repair)?;
-    let stay = repair.minions.roster.lock().staying();
-    let copies = (inputs.for_copies.1.copies, stay);
-    let mut found = Found::default();
-    for _ in 0..pages {
-        let after = repair.replicas.survey.lock().after.unwrap_or(BlockId(0));
-        let page = forms(&repair.reader.view_tables(), after, PAGE)?;
-        let liveness: BTreeMap<_, _> = {
-            let roster = repair.minions.roster.lock();
-            roster
-                .iter()
-                .map(|(minion, member)| (minion, member.liveness))
-                .collect()
-        };
-        let there = |block, minion| {
-            let alive = liveness.get(&minion) == Some(&Liveness::Alive);
-            alive && !repair.replicas.is_damaged(block, minion)
-        };
-        let use_of = |block, good| match repair.reader.is_used(block) {
-            Ok(false) => Use::Nothing,
-            _ if good == 0 && repair.reader.is_present(block) == Ok(false) => Use::Past,
-            _ => Use::Present,
-        };
-        repair
-            .replicas
-            .survey
-            .lock()
-            .page(&page, copies, there, use_of);
-        found.look(repair, &page, &inputs)?;
-        if page.is_empty() {
-            break;
-        }
-    }
-    let mut after = repair.replicas.survey.lock().after_spare;
-    found.upkeep.look_at_spares(&inputs, &mut after)?;
-    repair.replicas.survey.lock().after_spare = after;
-    found.act(repair, &inputs).await
 }

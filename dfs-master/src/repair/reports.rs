@@ -213,8 +213,12 @@ impl Repair {
         cold::reports::find_missing(self, minion, (from, to), named, news).await?;
         let mut after = from;
         loop {
-            paged::preload(&self.reader, move |reader| reader.blocks(after, PAGE)).await;
-            let page = self.reader.blocks(after, PAGE)?;
+            let applied = self.reader.applied();
+            let mut page =
+                paged::query(&self.reader, move |reader| reader.blocks(after, PAGE)).await?;
+            if self.reader.applied() != applied {
+                page = self.reader.blocks(after, PAGE)?;
+            }
             let Some((last, _)) = page.last() else {
                 return Ok(());
             };

@@ -44,6 +44,8 @@ pub struct Repair {
     pub replicas: Replicas,
     /// Work assigned to minions. Locked after the roster; no other lock is taken under it.
     pub jobs: Mutex<Jobs>,
+    /// Held while copies are ordered.
+    pub(super) ordering: tokio::sync::Mutex<()>,
     /// Open blocks marked for early sealing since the last tick.
     pub ending: Mutex<BTreeSet<BlockId>>,
     /// Conversions of cold blocks. No other lock is taken under it.
@@ -62,6 +64,7 @@ impl Repair {
             space: Arc::clone(space),
             replicas: Replicas::default(),
             jobs: Mutex::new(Jobs::of(space.ids.epoch())),
+            ordering: Default::default(),
             ending: Mutex::default(),
             cold: Mutex::default(),
         }
@@ -87,6 +90,8 @@ impl Repair {
             has_disk: member.disks.iter().any(|disk| disk.failed.is_none()),
             free: member.largest_free(),
             fill: member.thousandths(member.room() - member.free()),
+            used: member.room() - member.free(),
+            usable: crate::space::usable(member),
             share: member.thousandths(u64::from(BLOCK_BYTES_MAX)),
             leaves: member.drains,
             is_away: away.contains(&member.registration.host),
@@ -108,7 +113,10 @@ impl Repair {
         if news.is_empty() {
             return Ok(());
         }
-        self.act(Act::Replicas(news)).await.map(drop)
+        let files = Vec::from_iter(news.iter().map(|(file, ..)| *file));
+        self.act(Act::Replicas(news)).await?;
+        self.replicas.survey.lock().touch(files);
+        Ok(())
     }
 
     /// Withdraws the orders of a minion that has died or started anew, and counts all replicas again.

@@ -1,5 +1,6 @@
-//! Scans all blocks page by page, and counts the under-replicated ones.
+//! The state of the survey: its counts of under-replicated blocks, and the time of its next round.
 
+use super::replica_plan::{RepairMinion, Wanted};
 use dfs_meta::{
     cold::Form,
     reader::{BlockState, ReplicaHealth},
@@ -7,8 +8,20 @@ use dfs_meta::{
 use dfs_proto::{
     cold::StripeId,
     id::{BlockId, MinionId},
+    minion::Liveness,
 };
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// A table of so many blocks is scanned in every tick.
+const SMALL_BLOCKS: u64 = 1024;
+/// The rest after a round, as multiples of its cost: after a change that concerns the counts, and otherwise.
+const REST_FACTORS: (u32, u32) = (10, 200);
+const REST_MAX: Duration = Duration::from_secs(600);
+/// The most changed blocks that wait for their plans. A round finds the others.
+const TOUCHED_MAX: usize = 1 << 18;
 
 /// The result of one round over all blocks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -71,7 +84,7 @@ impl Tally {
     }
 }
 
-/// A continuous scan of all blocks.
+/// The rounds over all blocks.
 ///
 /// An invalidated round restarts at the current position and wraps around. Otherwise, flapping
 /// minions would prevent the scan from reaching the last blocks.
@@ -89,6 +102,20 @@ pub struct Survey {
     last: Option<Tally>,
     /// Blocks may want more copies than in the last complete round.
     is_outdated: bool,
+    /// The minions whose replicas count in this round.
+    alive: Option<BTreeSet<MinionId>>,
+    /// The time that this round's pages have taken.
+    cost: Duration,
+    /// The end and the cost of the last round, until the next one begins.
+    resting: Option<(Duration, Duration)>,
+    /// Whether the next round may count or plan something new.
+    is_stirred: bool,
+    /// The blocks and shards whose rows have changed.
+    touched: BTreeSet<BlockId>,
+    /// The facts about each minion at the last tick whose change needs a round at once.
+    grave: Vec<(MinionId, [bool; 5])>,
+    /// Those whose change only stirs.
+    slight: Vec<[bool; 2]>,
 }
 
 impl Survey {
@@ -97,6 +124,79 @@ impl Survey {
         self.from = self.after;
         self.wrapped = false;
         self.tally = Tally::default();
+        (self.alive, self.cost, self.resting, self.is_stirred) =
+            (None, Duration::ZERO, None, false);
+    }
+
+    /// Brings the next round forward.
+    pub fn stir(&mut self) {
+        self.is_stirred = true;
+    }
+
+    /// Queues changed blocks or shards for their plans.
+    pub fn touch(&mut self, files: impl IntoIterator<Item = BlockId>) {
+        for file in files {
+            match self.touched.len() < TOUCHED_MAX {
+                true => drop(self.touched.insert(file)),
+                false => self.stir(),
+            }
+        }
+    }
+
+    /// Takes the changed blocks and shards.
+    pub(super) fn take_touched(&mut self) -> Vec<BlockId> {
+        Vec::from_iter(std::mem::take(&mut self.touched))
+    }
+
+    /// Starts a round after a loss or a return. A late heartbeat only stirs, or no round might end.
+    pub(super) fn note_roster(&mut self, minions: &[RepairMinion], wanted: Wanted) {
+        let facts = |one: &RepairMinion| {
+            let (is_dead, is_alive) = (
+                one.liveness == Liveness::Dead,
+                one.liveness == Liveness::Alive,
+            );
+            let is_given_up = is_dead && one.silence >= wanted.patience;
+            let grave = [is_dead, is_given_up, one.is_away, one.leaves, one.has_disk];
+            ((one.minion, grave), [is_alive, one.free >= wanted.room])
+        };
+        let (grave, slight): (Vec<_>, Vec<_>) = minions.iter().map(facts).unzip();
+        if grave != self.grave {
+            self.restart();
+        } else if slight != self.slight {
+            self.stir();
+        }
+        (self.grave, self.slight) = (grave, slight);
+    }
+
+    /// Whether a round runs. Begins one if the rest is over.
+    pub(super) fn runs(&mut self, now: Duration) -> bool {
+        let is_small = self
+            .last
+            .as_ref()
+            .is_none_or(|last| last.blocks <= SMALL_BLOCKS);
+        let factor = if self.is_stirred {
+            REST_FACTORS.0
+        } else {
+            REST_FACTORS.1
+        };
+        if self
+            .resting
+            .is_some_and(|(ended, cost)| is_small || now >= ended + REST_MAX.min(cost * factor))
+        {
+            self.restart();
+        }
+        self.resting.is_none()
+    }
+
+    /// The minions that were alive when this round began. `now` lists those of the present.
+    pub(super) fn alive(&mut self, now: impl FnOnce() -> BTreeSet<MinionId>) -> BTreeSet<MinionId> {
+        self.alive.get_or_insert_with(now).clone()
+    }
+
+    /// Records the time of a page, and whether it has ended the round.
+    pub(super) fn spend(&mut self, (began, now): (Duration, Duration), has_ended: bool) {
+        self.cost += now.saturating_sub(began);
+        self.resting = has_ended.then_some((now, self.cost));
     }
 
     /// Restarts, and withdraws the last round's verdict, because blocks may now want more copies.
@@ -110,33 +210,32 @@ impl Survey {
         self.last.is_some() && !self.is_outdated
     }
 
-    /// Counts a page of blocks. An empty page marks the end of the table.
+    /// Counts a page of blocks. An empty page marks the end of the table. Returns whether the round has ended.
     pub fn page(
         &mut self,
         page: &[Form],
         copies: (usize, usize),
         there: impl Fn(BlockId, MinionId) -> bool,
         use_of: impl Fn(BlockId, usize) -> Use,
-    ) {
+    ) -> bool {
         for one in page {
             if self.wrapped && self.from.is_none_or(|from| one.block > from) {
                 self.end();
+                return true;
             }
             self.tally.count(one, copies, &there, &use_of);
         }
         self.after = page.last().map(|form| form.block);
-        if page.is_empty() {
-            if self.from.is_none() || self.wrapped {
-                self.from = None;
-                self.end();
-            } else {
-                self.wrapped = true;
-            }
+        let has_ended = page.is_empty() && (self.from.is_none() || self.wrapped);
+        self.wrapped |= page.is_empty();
+        if has_ended {
+            self.end();
         }
+        has_ended
     }
 
     fn end(&mut self) {
-        (self.wrapped, self.is_outdated) = (false, false);
+        (self.from, self.after, self.wrapped, self.is_outdated) = (None, None, false, false);
         self.last = Some(std::mem::take(&mut self.tally));
     }
 
@@ -151,6 +250,26 @@ mod tests {
     use super::*;
     use dfs_meta::reader::{BlockRow, Wants};
     use dfs_proto::id::SessionId;
+
+    #[test]
+    fn a_large_table_is_scanned_after_events_and_otherwise_rarely() {
+        let (mut survey, at) = (Survey::default(), Duration::from_secs);
+        let round = |survey: &mut Survey, began: u64| {
+            assert!(survey.runs(at(began)));
+            survey.tally.blocks = 5_000_000;
+            let has_ended = survey.page(&[], (3, 3), |_, _| true, |_, _| Use::Present);
+            survey.spend((at(began), at(began + 5)), has_ended);
+        };
+        round(&mut survey, 0);
+        assert!(!survey.runs(at(604)));
+        round(&mut survey, 605);
+        survey.stir();
+        assert!(!survey.runs(at(659)));
+        round(&mut survey, 660);
+        assert!(!survey.runs(at(800)), "the stir is spent");
+        survey.restart();
+        round(&mut survey, 800);
+    }
 
     #[test]
     fn blocks_are_counted_by_the_copies_they_have_left() {

@@ -59,6 +59,13 @@ impl Admin for AdminService {
             .collect())
     }
 
+    async fn disk_notes(
+        self,
+        _: Context,
+    ) -> Result<Vec<(MinionId, String, dfs_proto::minion::DiskNote)>, FsError> {
+        Ok(self.leader.minions.roster.lock().disk_notes())
+    }
+
     async fn lead(self, _: Context, member: u32) -> Result<(), FsError> {
         members::hand_over(&self.leader, member).await
     }

@@ -4,7 +4,7 @@ use dfs_host::report::{Problem, is_full};
 use dfs_proto::{
     block::Copies,
     id::MinionId,
-    minion::Liveness,
+    minion::{DiskNote, Liveness},
     service::{Alarm, DrainStatus, MachineStatus, MinionStatus, Presence},
 };
 use std::collections::BTreeSet;
@@ -143,20 +143,42 @@ fn of_disks(health: &Health<'_>, one: &MinionStatus, found: &mut Vec<Problem>) {
     }
 }
 
-/// The alarm about a minion that sends heartbeats, but does not finish a write.
-pub(super) fn of_hanging_disk(minion: &MinionStatus, waited_ms: u64) -> Option<Alarm> {
-    let in_service = minion.disks.iter().filter(|disk| disk.failed.is_none());
-    let paths = Vec::from_iter(in_service.map(|disk| &*disk.path)).join(" or ");
-    let (minion, host) = (minion.minion, minion.host.clone());
-    (waited_ms >= HANGS_AFTER_MS && !paths.is_empty()).then(|| {
-        Problem::DiskHangs {
+/// The alarms about the hanging, crawling and starting disks of a minion that sends heartbeats.
+pub(super) fn of_speeds(
+    one: &MinionStatus,
+    notes: &[(MinionId, String, DiskNote)],
+    waited_ms: u64,
+) -> Vec<Alarm> {
+    let (minion, is_hanging, mut found) = (one.minion, waited_ms >= HANGS_AFTER_MS, Vec::new());
+    let own = Vec::from_iter(notes.iter().filter(|(of, ..)| *of == minion));
+    let hanging = own
+        .iter()
+        .filter(|(.., note)| note.hangs)
+        .map(|(_, path, _)| &**path);
+    // A minion of an earlier build does not name the disk.
+    let in_service = one
+        .disks
+        .iter()
+        .filter(|disk| disk.failed.is_none() && own.is_empty());
+    let paths = Vec::from_iter(hanging.chain(in_service.map(|disk| &*disk.path))).join(" or ");
+    if is_hanging && !paths.is_empty() {
+        let host = one.host.clone();
+        found.push(Problem::DiskHangs {
             minion,
             host,
             paths,
             waited_ms,
+        });
+    }
+    for (_, path, note) in own {
+        let (host, path) = (one.host.clone(), path.clone());
+        if note.is_starting {
+            found.push(Problem::DiskStarting { minion, host, path });
+        } else if note.crawls && !(is_hanging && note.hangs) {
+            found.push(Problem::DiskSlow { minion, host, path });
         }
-        .alarm()
-    })
+    }
+    found.into_iter().map(Problem::alarm).collect()
 }
 
 fn of_blocks(health: &Health<'_>, found: &mut Vec<Problem>) {

@@ -5,16 +5,20 @@ use crate::{
     leader::Leader,
     leadership::unexpected,
     minions::{Admission, Rejection, limits},
-    repair::cold,
+    repair::{advance_copies, cold},
     standby::{Proof, stream},
 };
 use dfs_meta::command::{Act, Outcome, ReplicaNews};
 use dfs_proto::{
+    block::ReplicaState,
     cold::{StripeNews, StripePlan},
     error::FsError,
     id::{BlockId, MinionId},
     log::{StandbyReply, StandbyRequest},
-    minion::{Description, Heartbeat, HeartbeatAnswer, Order, Registered, Registration, Report},
+    minion::{
+        Description, Finished, Heartbeat, HeartbeatAnswer, Observation, Order, Registered,
+        Registration, Report,
+    },
     service::Control,
 };
 use parking_lot::Mutex;
@@ -77,6 +81,47 @@ impl ControlService {
                 .withdraw(minion, order.block);
         }
         orders
+    }
+
+    /// Has the writers seal these blocks of the minion soon.
+    fn end_blocks(&self, minion: MinionId, open: Vec<BlockId>) -> Result<(), FsError> {
+        for block in open {
+            let row = self.leader.reader.block(block)?;
+            let mut holders = row.iter().flat_map(|row| &row.replicas);
+            if holders.any(|(of, _)| *of == minion) {
+                self.leader.repair.ending.lock().insert(block);
+            }
+        }
+        Ok(())
+    }
+
+    /// Acts on finished orders and changed replicas. A finished copy makes room for the next one at once.
+    async fn take_news(
+        &self,
+        minion: MinionId,
+        finished: &[Finished],
+        changed: &[ReplicaState],
+        lost: Vec<BlockId>,
+    ) -> Result<(), FsError> {
+        let (repair, mut news) = (&self.leader.repair, Vec::new());
+        for finished in finished {
+            repair.finish(minion, finished, &mut news);
+        }
+        let has_copied = news
+            .iter()
+            .any(|(.., news)| matches!(news, ReplicaNews::Copied { .. }));
+        repair.compare(minion, changed, &mut news)?;
+        news.extend(
+            lost.into_iter()
+                .map(|block| (block, minion, ReplicaNews::Lost)),
+        );
+        repair.log_news(news).await?;
+        repair.compare_copied(minion, finished).await?;
+        if has_copied {
+            // The next tick repeats the step, and reports a failure.
+            let _ = advance_copies(repair).await;
+        }
+        Ok(())
     }
 
     /// Rejects cloned minions and unmounted disks.
@@ -205,17 +250,7 @@ impl Control for ControlService {
         if let Some(report) = activity {
             leader.activity.note_minion(minion, report, leader.now());
         }
-        let mut news = Vec::new();
-        for finished in &finished {
-            leader.repair.finish(minion, finished, &mut news);
-        }
-        leader.repair.compare(minion, &changed, &mut news)?;
-        news.extend(
-            lost.into_iter()
-                .map(|block| (block, minion, ReplicaNews::Lost)),
-        );
-        leader.repair.log_news(news).await?;
-        leader.repair.compare_copied(minion, &finished).await?;
+        self.take_news(minion, &finished, &changed, lost).await?;
         let orders = self.orders(minion);
         let fenced = leader.repair.replicas.unsettled.lock().fenced.clone();
         let report = leader
@@ -244,14 +279,24 @@ impl Control for ControlService {
             member.age = Some(Duration::from_millis(description.up_ms).saturating_sub(registered));
             member.disk_drains = description.drains.into_iter().collect();
         }
-        for block in description.open {
-            let row = leader.reader.block(block)?;
-            let mut holders = row.iter().flat_map(|row| &row.replicas);
-            if holders.any(|(of, _)| *of == minion) {
-                leader.repair.ending.lock().insert(block);
-            }
+        self.end_blocks(minion, description.open)
+    }
+
+    async fn observe(self, _: Context, observation: Observation) -> Result<(), FsError> {
+        limits::observation(&observation)?;
+        let (leader, minion) = (&self.leader, observation.minion);
+        {
+            let mut roster = leader.minions.roster.lock();
+            let member = roster.current(minion, observation.incarnation);
+            member.ok_or(FsError::UnknownMinion(minion))?.disk_notes =
+                observation.disks.into_iter().collect();
         }
-        Ok(())
+        leader
+            .repair
+            .cold
+            .lock()
+            .note_reads(observation.read, leader.now());
+        self.end_blocks(minion, observation.open)
     }
 
     async fn stripe(

@@ -1,6 +1,6 @@
 //! Assembles the status of the cluster from the state of all features.
 
-use super::alarms::{Health, alarms, of_hanging_disk};
+use super::alarms::{Health, alarms, of_speeds};
 use crate::{
     leader::Leader,
     machines::{self, duties, mounts},
@@ -31,8 +31,21 @@ pub struct AdminService {
 
 fn repairs(leader: &Leader) -> RepairProgress {
     let now = leader.now();
+    let lacking = leader
+        .repair
+        .replicas
+        .survey
+        .lock()
+        .last()
+        .map(|tally| tally.under_replicated.iter().skip(1).sum());
     let jobs = leader.repair.jobs.lock();
     let (wanting, moving, under_way) = jobs.copy_counts();
+    // The backlog holds only the first blocks of a large repair.
+    let left = match wanting {
+        0 => moving as u64,
+        _ if jobs.is_backlog_large() => lacking.unwrap_or(0).max(wanting as u64),
+        _ => wanting as u64,
+    };
     let Replicated {
         copies,
         bytes,
@@ -46,7 +59,7 @@ fn repairs(leader: &Leader) -> RepairProgress {
         bytes,
         failures,
         bytes_per_s: jobs.rate.bytes(now),
-        left_ms: jobs.rate.left((wanting + moving) as u64, now).map(millis),
+        left_ms: jobs.rate.left(left, now).map(millis),
     }
 }
 
@@ -125,7 +138,11 @@ impl AdminService {
             self.drains(),
         );
         for one in &status.minions {
-            fleet.notes.extend(minion_drain_note(&status, one));
+            fleet.notes.extend(minion_drain_note(
+                &status,
+                one,
+                cold::status::lacks_room_to_leave(&leader.repair),
+            ));
             let own = drains.iter().filter(|drain| drain.minion == one.minion);
             let note =
                 |drain: &DrainStatus| Some(disk_drain_note(one, &drain.path, drain.obstacle?));
@@ -185,6 +202,7 @@ impl AdminService {
         all.extend(alarms(health));
         all.extend(leader.space.alarm());
         let reach = leader.reach.lock().clone();
+        let notes = leader.minions.roster.lock().disk_notes();
         let present = health
             .minions
             .iter()
@@ -192,7 +210,11 @@ impl AdminService {
         for one in present {
             all.extend(reach_alarm(&reach, "the leader", one));
             let load = leader.activity.minion(one.minion, leader.now());
-            all.extend(load.and_then(|load| of_hanging_disk(one, millis(load.waiting.longest))));
+            all.extend(of_speeds(
+                one,
+                &notes,
+                load.map_or(0, |load| millis(load.waiting.longest)),
+            ));
         }
         all.extend(cold::status::alarms(&leader.repair));
         all.extend(leader.conflicts_alarm());

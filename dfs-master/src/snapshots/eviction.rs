@@ -31,8 +31,6 @@ const FILES_AT_ONCE: usize = 512;
 
 /// Writes wait this long for the space that conversions free, before any file is evicted.
 const CONVERSION_WAIT: Duration = Duration::from_secs(20);
-/// They wait this long before they fail. A mount gives up after 60 s without an advance.
-const CONVERSION_WAIT_MAX: Duration = Duration::from_secs(55);
 
 /// The survey and the eviction in progress.
 #[derive(Debug, Default)]
@@ -227,8 +225,10 @@ impl Evictor {
         }
         need.garbage = self.garbage(snapshots, now).await?;
         let is_freeing = snapshots.repair.cold.lock().is_freeing(now);
-        let awaits = |limit| is_freeing && need.waited.is_none_or(|waited| waited < limit);
-        if awaits(CONVERSION_WAIT)
+        if is_freeing && since.is_some() {
+            note_advance(snapshots);
+        }
+        if is_freeing && need.waited.is_none_or(|waited| waited < CONVERSION_WAIT)
             || since > Some(began)
             || snapshots.scan(Reader::has_garbage_rows).await?
         {
@@ -239,7 +239,7 @@ impl Evictor {
             files.retain(|one| held > 0 && one.bytes >= outside);
             return Ok(files);
         }
-        if need.is_hopeless(evictable) && !awaits(CONVERSION_WAIT_MAX) {
+        if need.is_hopeless(evictable) && !is_freeing {
             snapshots.space.grants.lock().shortage.give_up(began, now);
         }
         if held == 0 {

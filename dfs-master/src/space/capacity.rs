@@ -33,6 +33,12 @@ impl Tier {
     }
 }
 
+/// The bytes that a minion's block files may reach before new data is refused.
+pub fn usable(member: &Member) -> u64 {
+    let headroom = Tier::Growth.headroom() * member.working_disks() as u64;
+    member.room().saturating_sub(headroom)
+}
+
 /// Total and free file bytes with this many copies.
 pub fn total_and_free(roster: &Roster, copies: u32) -> (u64, u64) {
     let members = staying(roster);

@@ -17,7 +17,7 @@ mod state;
 mod subtrees;
 mod walks;
 
-pub use capacity::{LAST_BLOCK_BYTES, Tier, shown_space, total_and_free, writable};
+pub use capacity::{LAST_BLOCK_BYTES, Tier, shown_space, total_and_free, usable, writable};
 pub use recount::count_at_once;
 pub(crate) use recount::{count, propagated};
 pub(crate) use review::{is_full_alone, needs_seal, review_grants, watch_disk};

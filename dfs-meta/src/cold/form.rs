@@ -116,16 +116,30 @@ pub fn spares(read: &impl Rows, after: StripeId, limit: usize) -> Result<Vec<Str
         .collect()
 }
 
-/// When a program last changed one of the block's first files. `None` if no file has the block.
-pub fn changed_at(read: &impl Rows, block: BlockId) -> Result<Option<Timestamp>, Damage> {
-    let mut latest = None;
+/// When a program last changed one of the block's first files, and when one last read it before `now`.
+/// `None` if no file has the block.
+pub fn used_at(
+    read: &impl Rows,
+    block: BlockId,
+    now: Timestamp,
+) -> Result<Option<(Timestamp, Timestamp)>, Damage> {
+    let (mut changed, mut accessed) = (None, None);
     for one in read.page(all::uses(block).prefix(), USES_MAX, Use::of)? {
-        // A program can set the modification time to any value, but neither of its bounds.
-        let of_file = |row: InodeRow| row.mtime.max(row.btime).min(row.ctime);
-        latest = latest.max(match one.until {
-            Some(_) => one.version(read)?.map(|version| version.ended),
-            None => read.row(one.map.inode)?.map(of_file),
-        });
+        if one.until.is_some() {
+            changed = changed.max(one.version(read)?.map(|version| version.ended));
+        } else if let Some(row) = read.row::<InodeRow>(one.map.inode)? {
+            // A program can set the modification time to any value, but neither of its bounds.
+            changed = changed.max(Some(row.mtime.max(row.btime).min(row.ctime)));
+            accessed = accessed.max(Some(row.atime).filter(|atime| *atime <= now));
+        }
     }
-    Ok(latest)
+    Ok(changed.map(|changed| (changed, accessed.unwrap_or(changed))))
+}
+
+/// The space that so many bytes of a block take, in bytes of new files. A coded byte takes less.
+pub(crate) fn worth(stripe: Option<&StripeRow>, bytes: u64) -> u64 {
+    stripe.map_or(bytes, |StripeRow { outline, .. }| {
+        let copied = outline.kept_bytes() * (u64::from(outline.shape.parity) + 1);
+        bytes * outline.stored_bytes() / copied.max(1)
+    })
 }

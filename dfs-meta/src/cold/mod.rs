@@ -9,6 +9,7 @@ mod oracle;
 mod walk;
 
 pub use change::{ColdChange, apply};
-pub use form::{Form, changed_at, form, forms, spares, stripes};
+pub(crate) use form::worth;
+pub use form::{Form, form, forms, spares, stripes, used_at};
 pub use oracle::violations;
 pub use walk::Walk;

@@ -4,6 +4,7 @@ use super::{
     links::{Links, RANGE_BYTES_MAX},
     stripe::{Patience, Stripe},
 };
+use crate::store::Work;
 use dfs_proto::{
     error::BlockError,
     id::{BlockId, MinionId},
@@ -26,7 +27,8 @@ type Slot = Arc<tokio::sync::Mutex<Option<(Arc<Stripe>, Instant)>>>;
 /// The readable blocks of this minion.
 pub(crate) struct Blocks {
     pub(crate) links: Arc<Links>,
-    open: Mutex<LruCache<BlockId, Slot>>,
+    /// Background work has stripes of its own, whose sources yield to programs.
+    open: Mutex<LruCache<(BlockId, Patience), Slot>>,
 }
 
 impl Blocks {
@@ -45,10 +47,14 @@ impl Blocks {
     /// The block's stripe. With `since`, only one that was opened after that time.
     async fn stripe(
         &self,
-        block: BlockId,
+        (block, patience): (BlockId, Patience),
         since: Option<Instant>,
     ) -> Result<Arc<Stripe>, BlockError> {
-        let slot = Arc::clone(self.open.lock().get_or_insert(block, Slot::default));
+        let slot = Arc::clone(
+            self.open
+                .lock()
+                .get_or_insert((block, patience), Slot::default),
+        );
         let mut slot = slot.lock().await;
         if let Some((stripe, at)) = &*slot
             && since.is_none_or(|since| *at > since)
@@ -57,7 +63,7 @@ impl Blocks {
             return Ok(Arc::clone(stripe));
         }
         let stripe = match (
-            Stripe::open(&self.links, block, Patience::READER).await,
+            Stripe::open(&self.links, block, patience).await,
             slot.take(),
         ) {
             (Ok(stripe), _) => Arc::new(stripe),
@@ -69,28 +75,31 @@ impl Blocks {
         Ok(stripe)
     }
 
-    /// The whole pieces that cover `[start, end)` of a block or shard.
+    /// The whole pieces that cover `[start, end)` of a block or shard. A program's read has no `work`.
     pub(crate) async fn read(
         &self,
+        work: Option<Work>,
         block: BlockId,
         (start, end): (u32, u32),
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<BlockBytes, BlockError> {
         let is_valid = start < end && end - start <= RANGE_BYTES_MAX;
         if is_valid && block.is_shard() && self.links.store.block(block).is_none() {
-            return self.links.read_own(block, start, end).await;
+            return self.links.read_own(work, block, (start, end)).await;
         }
         if !is_valid || block.is_shard() || !self.may_be_coded(block) {
-            return self.links.store.read(block, start, end, permit).await;
+            return self
+                .links
+                .store
+                .read_for(work, block, (start, end), permit)
+                .await;
         }
         let began = Instant::now();
-        let pieces = match self.stripe(block, None).await?.read(start, end).await {
+        let key = (block, work.map_or(Patience::READER, |_| Patience::REPAIR));
+        let pieces = match self.stripe(key, None).await?.read(start, end).await {
             // Shards move, stripes are replaced, and capabilities expire.
             Err(BlockError::NotHere(_) | BlockError::Unavailable(_)) => {
-                self.stripe(block, Some(began))
-                    .await?
-                    .read(start, end)
-                    .await
+                self.stripe(key, Some(began)).await?.read(start, end).await
             }
             read => read,
         };
@@ -104,11 +113,11 @@ impl Blocks {
     /// The ranges that this minion cannot deliver.
     pub(crate) async fn given_up(&self, block: BlockId) -> Result<GivenUp, BlockError> {
         if !self.may_be_coded(block) {
-            return self.links.store.given_up(block);
+            return self.links.store.given_up(block).await;
         }
         // The master then repeats its last punch on a new copy.
         let ranges = self
-            .stripe(block, Some(Instant::now()))
+            .stripe((block, Patience::REPAIR), Some(Instant::now()))
             .await?
             .manifest
             .holes();
@@ -117,6 +126,6 @@ impl Blocks {
 
     /// The block offsets at which the data shards begin, each with the minion to ask.
     pub(crate) async fn cuts(&self, block: BlockId) -> Result<Vec<(u32, MinionId)>, BlockError> {
-        Ok(self.stripe(block, None).await?.cuts())
+        Ok(self.stripe((block, Patience::READER), None).await?.cuts())
     }
 }

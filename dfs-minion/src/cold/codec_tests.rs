@@ -15,7 +15,7 @@ use dfs_proto::{
 use std::collections::BTreeMap;
 
 const BLOCK: BlockId = BlockId(7);
-const SHAPES: [(u8, u8); 9] = [
+const SHAPES: [(u8, u8); 10] = [
     (1, 0),
     (1, 2),
     (2, 1),
@@ -25,6 +25,7 @@ const SHAPES: [(u8, u8); 9] = [
     (3, 3),
     (6, 3),
     (8, 3),
+    (7, 3),
 ];
 
 fn noise(seed: u64, words: u64) -> Bytes {
@@ -125,7 +126,7 @@ fn the_parity_of_each_shape_stays() {
         .0
     });
     let golden = [
-        1586557437, 4037769437, 680421263, 1128153489, 4245617792, 3596676554, 579015725,
+        1586557437, 4037769437, 680421263, 1128153489, 4245617792, 3596676554, 579015725, 0,
     ];
     assert_eq!(Vec::from_iter(sums), golden);
 }
@@ -143,4 +144,31 @@ fn a_flipped_bit_or_two_swapped_shards_are_no_code() {
         swapped.swap(index, (index + 1) % right.len());
         assert!(!is_one_code(shape, &flipped).unwrap() && !is_one_code(shape, &swapped).unwrap());
     }
+}
+
+/// Stored shards must stay readable, so no later build may change the meaning of these bytes.
+#[test]
+fn the_bytes_of_a_shard_stay() {
+    let hex = include_str!("golden_shard.hex")
+        .split_whitespace()
+        .collect::<String>();
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+    let golden = Bytes::from_iter((0..hex.len()).step_by(2).map(byte));
+    // Raw frames do not depend on the version of zstd.
+    let all = [pieces(5, &noise(1, 9)), pieces(100, &noise(2, 7))].concat();
+    let built = build(&all, 170, (1, 2));
+    let written = built
+        .range(0, (0, built.manifest.outline.shard_bytes))
+        .unwrap();
+    assert_eq!(
+        hex,
+        String::from_iter(written.iter().map(|byte| format!("{byte:02x}")))
+    );
+    let manifest = super::manifest::Manifest::decode(&golden).unwrap();
+    assert_eq!(manifest.holes(), [(0, 5), (77, 100), (156, 170)]);
+    let unpack = |frame: &super::manifest::Located| {
+        let (start, end) = frame.range();
+        codec::unpack(BLOCK, &[*frame], golden.slice(start as usize..end as usize)).unwrap()
+    };
+    assert_eq!(Vec::from_iter(manifest.frames.iter().flat_map(unpack)), all);
 }

@@ -6,10 +6,7 @@ use super::{
     manifest::{Manifest, TAIL_BYTES_MAX},
     stripe::{Patience, Stripe},
 };
-use crate::{
-    pace::{Pace, Urgency},
-    store::READ_BYTES_MAX,
-};
+use crate::store::{READ_BYTES_MAX, Work};
 use bytes::Bytes;
 use dfs_host::threads;
 use dfs_proto::{
@@ -32,10 +29,9 @@ async fn compute<T: Send + 'static>(
     done.map_err(|error| BlockError::Unavailable(format!("the codec has failed: {error}")))
 }
 
-/// Reads the live pieces of a block in their order, at the rate of background work.
+/// Reads the live pieces of a block in their order, as background work.
 struct Live<'a> {
     blocks: &'a Blocks,
-    pace: &'a Pace,
     coding: &'a Coding,
     /// The source's own holes.
     gone: Vec<(u32, u32)>,
@@ -43,15 +39,10 @@ struct Live<'a> {
 }
 
 impl<'a> Live<'a> {
-    async fn of(
-        blocks: &'a Blocks,
-        pace: &'a Pace,
-        coding: &'a Coding,
-    ) -> Result<Live<'a>, BlockError> {
+    async fn of(blocks: &'a Blocks, coding: &'a Coding) -> Result<Live<'a>, BlockError> {
         let gone = blocks.given_up(coding.block).await?.ranges;
         Ok(Live {
             blocks,
-            pace,
             coding,
             gone,
             at: 0,
@@ -79,10 +70,16 @@ impl<'a> Live<'a> {
             .map_or(*length, |(start, _)| *start)
             .min(self.at + READ_BYTES_MAX)
             .min(*length);
-        self.pace
-            .turn((end - self.at) as usize, Urgency::Someday)
+        self.blocks
+            .links
+            .store
+            .pace
+            .turn((end - self.at) as usize)
             .await;
-        let read = self.blocks.read(*block, (self.at, end), None).await?;
+        let read = self
+            .blocks
+            .read(Some(Work::Conversion), *block, (self.at, end), None)
+            .await?;
         self.at = read.pieces.last().map_or(end, |last| last.block_end());
         let is_dead = |start: u32, end: u32| {
             let hole = holes.get(holes.partition_point(|(_, until)| *until < end));
@@ -100,12 +97,11 @@ impl<'a> Live<'a> {
 /// Builds a stripe in memory, offers its shards, and reports its outline.
 pub(crate) async fn encode(
     blocks: &Blocks,
-    pace: &Pace,
     (stripe, shape): (StripeId, StripeShape),
     coding: &Coding,
 ) -> Result<(), BlockError> {
     blocks.links.offer(None);
-    let (mut live, own) = (Live::of(blocks, pace, coding).await?, coding.clone());
+    let (mut live, own) = (Live::of(blocks, coding).await?, coding.clone());
     let mut packer = compute(move || Packer::new(own)).await?;
     while let Some(pieces) = live.next().await? {
         packer = compute(move || packer.take(&pieces).map(|()| packer)).await?;
@@ -119,18 +115,17 @@ pub(crate) async fn encode(
 /// Reads all shards from their holders, and reports whether they restore this minion's form of the block (C2).
 pub(crate) async fn verify(
     blocks: &Blocks,
-    pace: &Pace,
     id: StripeId,
     coding: &Coding,
 ) -> Result<(), BlockError> {
     let stripe = Stripe::open(&blocks.links, id.whole(), Patience::REPAIR).await?;
-    let is_right = is_consistent(&stripe, pace).await?
-        && equals(&stripe, Live::of(blocks, pace, coding).await?).await?;
+    let is_right = is_consistent(&stripe, &blocks.links.store.pace).await?
+        && equals(&stripe, Live::of(blocks, coding).await?).await?;
     blocks.links.send(StripeNews::Verified(id, is_right)).await
 }
 
 /// Whether all shards have their checksums and belong to one code.
-async fn is_consistent(stripe: &Stripe, pace: &Pace) -> Result<bool, BlockError> {
+async fn is_consistent(stripe: &Stripe, pace: &crate::pace::Pace) -> Result<bool, BlockError> {
     let (shape, body_bytes) = (
         stripe.manifest.outline.shape,
         stripe.manifest.outline.body_bytes,
@@ -138,7 +133,7 @@ async fn is_consistent(stripe: &Stripe, pace: &Pace) -> Result<bool, BlockError>
     let mut sums = vec![Crc32c::of(&[]); shape.shards().into()];
     for start in (0..body_bytes).step_by(COMPARED_BYTES as usize) {
         let end = body_bytes.min(start + COMPARED_BYTES);
-        pace.turn((end - start) as usize, Urgency::Someday).await;
+        pace.turn((end - start) as usize).await;
         let parts =
             try_join_all((0..shape.shards()).map(|index| stripe.stored(index, (start, end))))
                 .await?;

@@ -3,8 +3,9 @@
 use super::codec::Built;
 use crate::{
     append::{Appender, expected},
+    fetch::fetch,
     standby::Master,
-    store::{READ_BYTES_MAX, Store},
+    store::{READ_BYTES_MAX, Store, Work},
 };
 use bytes::Bytes;
 use dfs_host::task;
@@ -162,11 +163,11 @@ impl Links {
     /// Reads a shard on this minion: from its file, or else from the encoded stripe.
     pub(super) async fn read_own(
         &self,
+        work: Option<Work>,
         shard: BlockId,
-        start: u32,
-        end: u32,
+        (start, end): (u32, u32),
     ) -> Result<BlockBytes, BlockError> {
-        match self.store.read(shard, start, end, None).await {
+        match self.store.read_for(work, shard, (start, end), None).await {
             Err(error @ BlockError::NotHere(_)) => self.read_built(shard, start, end).ok_or(error),
             read => read,
         }
@@ -198,15 +199,19 @@ impl Links {
     /// Reads exactly one range of a shard from one source. The caller verifies the bytes.
     pub(super) async fn read(
         &self,
+        work: Option<Work>,
         shard: BlockId,
         source: &ShardSource,
         (start, end): (u32, u32),
     ) -> Result<Bytes, BlockError> {
         let read = match self.is_own(source) {
-            true => self.read_own(shard, start, end).await?,
+            true => self.read_own(work, shard, (start, end)).await?,
             false => {
-                let read =
-                    timeout(READ_TIMEOUT, self.read_other(shard, source, (start, end))).await;
+                let read = timeout(
+                    READ_TIMEOUT,
+                    self.read_other(work, shard, source, (start, end)),
+                )
+                .await;
                 read.map_err(unavailable)
                     .flatten()
                     .inspect_err(|_| self.avoid(source.minion))??
@@ -230,6 +235,7 @@ impl Links {
     /// The outer error is one of the link.
     async fn read_other(
         &self,
+        work: Option<Work>,
         shard: BlockId,
         source: &ShardSource,
         (start, end): (u32, u32),
@@ -244,18 +250,30 @@ impl Links {
             .filter_map(|text| text.parse().ok())
             .collect();
         let pool = &self.appender.minions;
-        let client = pool
+        let link = pool
             .bulk_of(minion, &peer, shard.0 ^ u64::from(start >> 20))
             .await
             .map_err(unavailable)?;
-        let read = client.read(
-            within(READ_TIMEOUT / 2),
-            source.capability.clone(),
-            shard,
-            start,
-            end,
-        );
-        read.await.map_err(|error| {
+        let (limit, capability) = (READ_TIMEOUT / 2, source.capability.clone());
+        let read = match work {
+            Some(_) => {
+                fetch(
+                    &self.store.pace,
+                    link,
+                    limit,
+                    capability,
+                    shard,
+                    (start, end),
+                )
+                .await
+            }
+            None => {
+                link.client
+                    .read(within(limit), capability, shard, start, end)
+                    .await
+            }
+        };
+        read.map_err(|error| {
             match error {
                 RpcError::DeadlineExceeded => pool.reset(&peer),
                 _ => drop(pool.drop_link(&peer)),

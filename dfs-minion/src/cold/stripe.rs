@@ -5,6 +5,7 @@ use super::{
     links::{Links, RANGE_BYTES_MAX, pieces_of},
     manifest::{COLUMN_BYTES, Located, Manifest},
 };
+use crate::store::Work;
 use bytes::Bytes;
 use dfs_host::threads;
 use dfs_proto::{
@@ -30,7 +31,7 @@ use tokio::time::timeout;
 const INLINE_FRAMES_MAX: usize = 2;
 
 /// How long a read waits for a source, before it also asks others.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Patience(Duration);
 
 impl Patience {
@@ -38,6 +39,11 @@ impl Patience {
     pub(crate) const READER: Patience = Patience(Duration::from_millis(300));
     /// For a repair, whose decoding would add load to a busy cluster.
     pub(crate) const REPAIR: Patience = Patience(Duration::from_secs(3));
+
+    /// The priority of such a read on the disks of its sources.
+    fn work(self) -> Option<Work> {
+        (self == Patience::REPAIR).then_some(Work::Repair)
+    }
 }
 
 /// The bytes that a read is after.
@@ -99,7 +105,10 @@ impl Sources {
     ) -> Result<Bytes, BlockError> {
         let outline = self.plan.outline;
         let block = outline.stripe.shard(source.index);
-        let bytes = self.links.read(block, source, range).await?;
+        let bytes = self
+            .links
+            .read(self.patience.work(), block, source, range)
+            .await?;
         match aim != Aim::Tail
             || Manifest::decode(&bytes).is_some_and(|found| found.outline == outline)
         {
@@ -131,6 +140,16 @@ impl Sources {
             while !suffices(&awaited)
                 && let Some(source) = untried.next()
             {
+                if self.patience.work().is_some()
+                    && attempts.len() == awaited.len()
+                    && !self.links.is_own(source)
+                {
+                    self.links
+                        .store
+                        .pace
+                        .share_link((range.1 - range.0) as usize)
+                        .await;
+                }
                 awaited.push(source);
                 attempts.push(async move { (source, self.attempt(source, aim, range).await) });
             }
@@ -254,7 +273,12 @@ impl Stripe {
             .find(|one| one.index == index);
         self.sources
             .links
-            .read(shard, source.ok_or(BlockError::NotHere(shard))?, range)
+            .read(
+                self.sources.patience.work(),
+                shard,
+                source.ok_or(BlockError::NotHere(shard))?,
+                range,
+            )
             .await
     }
 

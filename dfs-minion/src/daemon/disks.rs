@@ -8,6 +8,7 @@ use super::error::{DaemonError, machine};
 use crate::{
     hotplug::is_accepted,
     marker::{self, MarkerError, Sighting},
+    pace::Pace,
     settings::Settings,
     standby::Catalog,
     store::{BLOCKS, Drive, Store},
@@ -16,6 +17,7 @@ use dfs_host::{
     clock::Clock,
     disk::{Disk, DiskFile, DiskSpace, RealDisk, is_scarce},
     folder::{self, FolderError, FolderLock},
+    threads,
 };
 use dfs_proto::id::{DiskId, FilesystemId, MinionId};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -95,19 +97,44 @@ fn lock_one(path: &Path) -> Result<(FolderLock, Arc<dyn Disk>), DaemonError> {
     folder::restrict(
         path,
         "marker",
-        &["blocks", "keepsake", "scrubbed", "accepted"],
+        &[
+            "blocks", "keepsake", "scrubbed", "sealed", "accepted", "class",
+        ],
     );
     let unopened = |why| machine(format!("cannot open {}", path.display()), why);
     Ok((lock, RealDisk::open(path).map_err(unopened)?))
 }
 
-/// Checks the markers and recovers the blocks. Blocking.
-pub(super) fn open(
+/// Checks the markers, and opens the blocks and the standby copy.
+pub(super) async fn start(
     settings: &Settings,
     disks: Vec<DataDisk>,
     clock: Arc<dyn Clock>,
     seed: u64,
-) -> Result<(Store, Catalog, Owner), DaemonError> {
+) -> Result<(Arc<Store>, Catalog, Owner), DaemonError> {
+    let own = settings.clone();
+    let opened = threads::blocking(move || open(&own, disks, seed)).await;
+    let (drives, owner) = opened.map_err(|why| machine("opening".into(), why))??;
+    let (filesystem, pace) = (
+        owner.map(|(filesystem, _)| filesystem),
+        Pace::new(settings.background_rate),
+    );
+    let store = Store::start(drives, filesystem, (clock, pace)).await;
+    let store = store.map_err(|why| machine("cannot open the blocks".into(), why))?;
+    let drives = store.shared_drives();
+    let catalog = threads::blocking(move || Catalog::open(drives, filesystem))
+        .await
+        .flatten();
+    let catalog = catalog.map_err(|why| machine("cannot open the standby copy".into(), why))?;
+    Ok((store, catalog, owner))
+}
+
+/// Checks the markers. Blocking.
+fn open(
+    settings: &Settings,
+    disks: Vec<DataDisk>,
+    seed: u64,
+) -> Result<(Vec<Arc<Drive>>, Owner), DaemonError> {
     if disks.is_empty() {
         return Err(DaemonError::Setting("--data names no directory".into()));
     }
@@ -155,15 +182,19 @@ pub(super) fn open(
         failure.inspect(|why| drive.fail(why));
         drive
     });
-    let filesystem = owner.map(|(filesystem, _)| filesystem);
-    let store = Store::open(drives.collect(), filesystem, clock);
-    let store = store.map_err(|why| machine("cannot open the blocks".into(), why))?;
-    let catalog = Catalog::open(store.shared_drives(), filesystem);
-    let catalog = catalog.map_err(|why| machine("cannot open the standby copy".into(), why))?;
-    Ok((store, catalog, owner))
+    Ok((drives.collect(), owner))
 }
 
 fn look(DataDisk { path, disk }: &DataDisk) -> Result<Sighting, DaemonError> {
+    // The listing of a large disk takes long, and only a missing marker needs it.
+    if let Ok(
+        seen @ Sighting {
+            marker: Some(_), ..
+        },
+    ) = marker::look(path, &**disk, false)
+    {
+        return Ok(seen);
+    }
     let has_blocks = match disk.list(BLOCKS) {
         Ok(names) => !names.is_empty(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,

@@ -40,6 +40,7 @@ impl<S: Serve<Req = Call, Resp = Reply>> Serve for Guarded<S> {
         let mut reply = self.service.serve(context, call).await?;
         let read = match &mut reply {
             Reply::Read(Ok(bytes)) => std::slice::from_mut(bytes),
+            Reply::ReadInBackground(Ok(reply)) => std::slice::from_mut(&mut reply.read),
             Reply::ReadRanges(Ok(all)) => all,
             _ => &mut [],
         };
@@ -106,6 +107,12 @@ impl<S> Guarded<S> {
                 capability, block, ..
             } => drop(holds(capability, *block, &[Write])?),
             Call::Read {
+                capability,
+                block,
+                start,
+                end,
+            }
+            | Call::ReadInBackground {
                 capability,
                 block,
                 start,

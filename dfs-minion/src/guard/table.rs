@@ -10,7 +10,7 @@ use dfs_trust::Role::{self, Admin, Client, Master, Minion};
 pub(super) fn roles(call: &Call) -> &'static [Role] {
     match call {
         Call::Append { .. } | Call::Sync { .. } | Call::Read { .. } => &[Client, Minion],
-        Call::GivenUp { .. } => &[Minion],
+        Call::GivenUp { .. } | Call::ReadInBackground { .. } => &[Minion],
         Call::Measure { .. } | Call::Look { .. } | Call::Held { .. } => &[Master, Admin],
         Call::Standby { .. } | Call::ReadStandby { .. } | Call::Lineage { .. } => &[Master],
         Call::Summon { .. } => &[Master],
@@ -28,6 +28,7 @@ pub(super) fn rejection(call: &Call, error: BlockError) -> Reply {
         Call::Sync { .. } => Reply::Sync(Err(error)),
         Call::Read { .. } => Reply::Read(Err(error)),
         Call::ReadRanges { .. } => Reply::ReadRanges(Err(error)),
+        Call::ReadInBackground { .. } => Reply::ReadInBackground(Err(error)),
         Call::GivenUp { .. } => Reply::GivenUp(Err(error)),
         Call::Cuts { .. } => Reply::Cuts(Err(error)),
         Call::Measure { .. } => Reply::Measure(Err(error)),

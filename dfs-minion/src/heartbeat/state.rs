@@ -2,10 +2,75 @@
 
 use crate::store::{Drive, Store};
 use dfs_proto::{
-    id::DiskId,
-    minion::{Description, DiskState, REPORT_PAGE_MAX, Registered},
+    id::{BlockId, DiskId},
+    minion::{Description, DiskNote, DiskState, Observation, REPORT_PAGE_MAX, Registered},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::time::Instant;
+
+/// A write of this duration names its disk, well before the master raises an alarm.
+const HANG_MIN: Duration = Duration::from_secs(5);
+/// The least interval between two messages about reads.
+const READS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The knowledge of the present registration's master.
+#[derive(Default)]
+pub(super) struct Observer {
+    notes: Vec<(DiskId, DiskNote)>,
+    reads_sent: Option<Instant>,
+}
+
+impl Observer {
+    /// The news for the master, if there are any.
+    pub(super) fn due(&mut self, store: &Store, registered: &Registered) -> Option<Observation> {
+        let mut drives = store.drives();
+        let disks = Vec::from_iter(drives.iter().map(|drive| (drive.id, note(drive))));
+        let has_changed = std::mem::replace(&mut self.notes, disks.clone()) != disks;
+        let mut read = Vec::new();
+        if self
+            .reads_sent
+            .is_none_or(|at| at.elapsed() >= READS_INTERVAL)
+        {
+            (read, self.reads_sent) = (store.take_read(), Some(Instant::now()));
+        }
+        drives.retain(|drive| has_changed && drive.crawls());
+        (has_changed || !read.is_empty()).then(|| Observation {
+            minion: registered.minion,
+            incarnation: registered.incarnation,
+            disks,
+            open: open_on(store, &drives),
+            read,
+        })
+    }
+}
+
+fn note(drive: &Drive) -> DiskNote {
+    DiskNote {
+        is_fast: drive.is_fast(),
+        is_starting: drive.is_starting(),
+        crawls: drive.crawls(),
+        hangs: drive.longest_write() >= Some(HANG_MIN),
+    }
+}
+
+fn open_on(store: &Store, drives: &[Arc<Drive>]) -> Vec<BlockId> {
+    let blocks = drives.iter().flat_map(|drive| store.blocks_on(drive));
+    let open = blocks.filter(|block| store.replica(*block).is_some_and(|one| !one.sealed));
+    open.take(REPORT_PAGE_MAX).collect()
+}
+
+/// The lag of the disk whose scrub is furthest behind.
+pub(super) fn scrub_late_ms(store: &Store) -> u64 {
+    let working = store
+        .drives()
+        .into_iter()
+        .filter(|drive| drive.failed().is_none());
+    let lags = working.map(|drive| drive.scrub_late_ms.load(Ordering::Relaxed));
+    lags.max().unwrap_or(0)
+}
 
 pub(super) fn volumes(store: &Store) -> Vec<(DiskId, u64)> {
     let drives = store.drives().into_iter();
@@ -31,21 +96,23 @@ pub(super) fn disks(store: &Store) -> Vec<DiskState> {
     store.drives().iter().map(state).collect()
 }
 
-/// Checks each drive for a hang and refreshes its free space for the next heartbeat.
+/// Checks each drive for a hang or a crawl, and refreshes its free space for the next heartbeat.
 pub(super) fn measure(store: &Store) {
+    store.judge_speeds();
     for drive in store.drives() {
         drive.watch();
         let measured = Arc::clone(&drive);
         // If the disk queue is full, the previous figures suffice.
-        let _ = drive.threads.submit(move || measured.measure());
+        let _ = drive.threads.submit(move || {
+            measured.measure();
+            measured.probe();
+        });
     }
 }
 
 pub(super) fn description(store: &Store, registered: &Registered, up: Duration) -> Description {
     let mut draining = store.drives();
     draining.retain(|drive| drive.drains());
-    let blocks = draining.iter().flat_map(|drive| store.blocks_on(drive));
-    let open = blocks.filter(|block| store.replica(*block).is_some_and(|one| !one.sealed));
     let drains = draining
         .iter()
         .map(|drive| (drive.id, *drive.obstacle.lock()));
@@ -54,6 +121,6 @@ pub(super) fn description(store: &Store, registered: &Registered, up: Duration) 
         incarnation: registered.incarnation,
         up_ms: u64::try_from(up.as_millis()).unwrap_or(u64::MAX),
         drains: drains.collect(),
-        open: open.take(REPORT_PAGE_MAX).collect(),
+        open: open_on(store, &draining),
     }
 }

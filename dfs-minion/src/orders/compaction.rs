@@ -7,8 +7,7 @@
 use crate::{
     append::Appender,
     cold::Blocks,
-    pace::{Pace, Urgency},
-    store::READ_BYTES_MAX,
+    store::{READ_BYTES_MAX, Work},
 };
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{
@@ -46,7 +45,6 @@ pub(crate) struct Target<'a> {
 pub(crate) async fn compaction(
     blocks: &Blocks,
     appender: &Appender,
-    pace: &Pace,
     target: &Target<'_>,
     sources: &[BlockRange],
 ) -> Result<(), BlockError> {
@@ -55,14 +53,17 @@ pub(crate) async fn compaction(
         let mut at = source.start;
         while at < source.end {
             let upto = source.end.min(at + READ_BYTES_MAX);
-            let read = blocks.read(source.block, (at, upto), None).await?;
+            let read = blocks
+                .read(Some(Work::Move), source.block, (at, upto), None)
+                .await?;
             for (piece, bytes) in read.pieces.iter().zip(&read.bytes.0) {
                 let from = at.max(piece.block_offset) - piece.block_offset;
                 let to = upto.min(piece.block_end()) - piece.block_offset;
                 let part = bytes.slice(from as usize..to as usize);
                 batch.take(piece, from, part);
                 if batch.bytes >= BATCH_BYTES || batch.pieces.len() >= BATCH_PIECES {
-                    pace.turn(2 * batch.bytes, Urgency::Someday).await;
+                    appender.store.pace.turn(2 * batch.bytes).await;
+                    appender.store.pace.share_link(batch.bytes).await;
                     batch.send(appender, target).await?;
                 }
             }

@@ -1,4 +1,4 @@
-//! Re-replication: copies a sealed block from other minions, or from a draining disk.
+//! Re-replication: copies a sealed block from other minions, or from another disk.
 //!
 //! Every piece is verified on arrival. If a source is damaged or times out, the next one is tried.
 //! Several damaged replicas can thus yield an intact one, which may replace one of them.
@@ -8,8 +8,8 @@
 
 use crate::{
     append::{Appender, expected},
-    pace::{Pace, Urgency},
-    store::{Block, Store},
+    fetch::fetch,
+    store::{Block, Depth, Destination, Store, Ticket, Work},
 };
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{
@@ -19,7 +19,7 @@ use dfs_proto::{
     extent::PIECE_BYTES_MAX,
     id::{BlockId, InodeId, MinionId, SessionId},
     service::{BlockBytes, GivenUp, MinionClient},
-    wire::{Address, ExpectedMinion, within},
+    wire::{Address, ExpectedMinion, Revised, within},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -33,8 +33,11 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// After a reply slower than this, the copy switches to another source.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// Timeout of one local append.
-const APPEND_MAX: Duration = Duration::from_secs(10);
+/// The most payload bytes that a copy gathers for one synced write beside programs.
+const STEP_BYTES_MAX: u32 = 8 << 20;
+
+/// Timeout of one local write. A disk without progress is out of service by then.
+const WRITE_MAX: Duration = Duration::from_secs(60);
 
 /// Why a block was not copied.
 #[derive(Debug, thiserror::Error)]
@@ -66,8 +69,10 @@ pub(crate) struct Target {
     pub(crate) length: u32,
     /// The authorization to read from the sources.
     pub(crate) capability: Capability,
-    /// The copy's priority relative to client I/O.
-    pub(crate) urgency: Urgency,
+    /// The copy's priority.
+    pub(crate) work: Work,
+    /// The disks that suit it.
+    pub(crate) destination: Destination,
 }
 
 /// The origin of a copy's bytes.
@@ -85,11 +90,15 @@ struct Local<'a>(&'a Arc<Store>, BlockId);
 
 impl Source for Local<'_> {
     async fn given_up(&mut self) -> Result<GivenUp, CopyError> {
-        Ok(self.0.given_up(self.1)?)
+        Ok(self.0.given_up(self.1).await?)
     }
 
     async fn read(&mut self, at: u32, end: u32, length: u32) -> Result<Option<Pieces>, CopyError> {
-        let read = match self.0.read(self.1, at, end, None).await {
+        let read = match self
+            .0
+            .read_for(Some(Work::Move), self.1, (at, end), None)
+            .await
+        {
             Err(BlockError::Gone(_)) => return Ok(None),
             read => read.map_err(|error| error.to_string()),
         };
@@ -102,21 +111,22 @@ impl Source for Local<'_> {
     }
 }
 
-/// Moves a sealed replica from a draining disk to another disk of this minion.
+/// Moves a sealed replica to another disk of this minion.
 pub(crate) async fn relocate(
     store: &Arc<Store>,
-    pace: &Pace,
     block: &Arc<Block>,
     length: u32,
+    destination: Destination,
 ) -> Result<ReplicaState, CopyError> {
     let target = Target {
         block: block.id,
         session: block.session().await?,
         length,
         capability: Capability::default(),
-        urgency: Urgency::Now,
+        work: Work::Move,
+        destination,
     };
-    fill(store, pace, &target, Local(store, block.id)).await
+    fill(store, &target, Local(store, block.id)).await
 }
 
 /// The minions to copy from, starting with the last one that succeeded.
@@ -133,7 +143,6 @@ struct Sources<'a> {
 pub(crate) async fn copy(
     store: &Arc<Store>,
     appender: &Appender,
-    pace: &Pace,
     target: &Target,
     sources: &[(MinionId, Vec<String>)],
 ) -> Result<ReplicaState, CopyError> {
@@ -149,24 +158,28 @@ pub(crate) async fn copy(
     if let Some(there) = intact_replica(store, target).await? {
         return Ok(there);
     }
-    fill(store, pace, target, sources).await
+    fill(store, target, sources).await
 }
 
 pub(super) async fn fill(
     store: &Arc<Store>,
-    pace: &Pace,
     target: &Target,
     mut sources: impl Source,
 ) -> Result<ReplicaState, CopyError> {
-    let copy = store.begin_copy(target.block, target.session, target.length)?;
+    let (copy, mut ticket) = store.begin_copy(
+        (target.block, target.length),
+        target.session,
+        (target.destination, target.work),
+    )?;
+    ticket.wait().await;
     let mut given_up = sources.given_up().await?;
-    let (mut at, mut batch) = (0, BATCH_BYTES);
+    let (mut at, mut batch, mut written, mut gathered) = (0, BATCH_BYTES, 0, Vec::new());
     while at < target.length {
         let step = match next(&given_up, at, target.length) {
             Next::GivenUp(end) => zeros(at, end),
             Next::There(end) => {
                 let end = end.min(at + batch);
-                pace.turn((end - at) as usize, target.urgency).await;
+                store.pace.turn((end - at) as usize).await;
                 match sources.read(at, end, target.length).await {
                     // Retry a smaller range: each source may lack a different part, or the pieces
                     // may not fit one reply.
@@ -189,9 +202,28 @@ pub(super) async fn fill(
                 }
             }
         };
-        at = append(store, &copy, target, step).await?;
+        at = step.0.last().map_or(0, Piece::block_end);
+        gathered.push(step);
+        let is_shared = copy.drive.load.is_used_since(Instant::now());
+        let is_enough = at - written >= copy.drive.burst_bytes().min(STEP_BYTES_MAX);
+        if !is_shared || is_enough || at == target.length {
+            let all = std::mem::take(&mut gathered);
+            write(
+                store,
+                (&copy, &mut ticket),
+                target,
+                all,
+                is_shared.then_some(at),
+            )
+            .await?;
+            written = at;
+        }
     }
-    match store.place_copy(&copy, target.length, given_up).await {
+    drop(ticket);
+    match store
+        .place_copy(&copy, target.length, given_up, target.work)
+        .await
+    {
         Err(BlockError::Damaged { .. }) => Err(CopyError::NotReadBack),
         placed => Ok(placed.and_then(|()| {
             let there = store.replica(target.block);
@@ -213,20 +245,34 @@ async fn intact_replica(
     {
         return Ok(None);
     }
-    let verified = store.look(target.block, true).await?.replica;
+    let verified = store
+        .look(target.block, Depth::Paced(target.work))
+        .await?
+        .replica;
     Ok(Some(verified).filter(|there| !there.damaged))
 }
 
-async fn append(
+/// Writes one step. Beside programs it is synced up to `sync_end`, so that its time is the disk's.
+async fn write(
     store: &Arc<Store>,
-    copy: &Arc<Block>,
+    (copy, ticket): (&Arc<Block>, &mut Ticket),
     target: &Target,
-    (pieces, bytes): (Vec<Piece>, Bytes),
-) -> Result<u32, BlockError> {
-    let appended = store.append_to_copy(copy, target.session, &pieces, &bytes);
-    let appended = tokio::time::timeout(APPEND_MAX, appended).await;
-    appended.map_err(|_| BlockError::Unavailable("the disk does not answer".to_owned()))??;
-    Ok(pieces.last().map_or(0, Piece::block_end))
+    gathered: Vec<Pieces>,
+    sync_end: Option<u32>,
+) -> Result<(), BlockError> {
+    let writing = async {
+        for (pieces, bytes) in &gathered {
+            store
+                .append_to_copy(copy, target.session, pieces, bytes)
+                .await?;
+        }
+        match sync_end {
+            Some(end) => copy.settled(copy.sync_to(end)?).await.map(drop),
+            None => Ok(()),
+        }
+    };
+    let written = tokio::time::timeout(WRITE_MAX, copy.drive.load.step_of(ticket, writing)).await;
+    written.map_err(|_| BlockError::Unavailable("the disk does not answer".to_owned()))?
 }
 
 /// The kind of range at an offset, with its end.
@@ -289,7 +335,7 @@ fn check(answer: BlockBytes, at: u32, length: u32) -> Result<(Vec<Piece>, Bytes)
 impl Source for Sources<'_> {
     async fn given_up(&mut self) -> Result<GivenUp, CopyError> {
         let (block, capability) = (self.block, self.capability);
-        let ask = |client: MinionClient| async move {
+        let ask = |Revised { client, .. }: Revised<MinionClient>| async move {
             let asked = client.given_up(within(ANSWER_MAX), capability.clone(), block);
             let answer = asked.await.map_err(|error| error.to_string())?;
             answer.map_err(|error| error.to_string())
@@ -299,8 +345,10 @@ impl Source for Sources<'_> {
 
     async fn read(&mut self, at: u32, end: u32, length: u32) -> Result<Option<Pieces>, CopyError> {
         let (block, capability) = (self.block, self.capability);
-        let ask = |client: MinionClient| async move {
-            let asked = client.read(within(ANSWER_MAX), capability.clone(), block, at, end);
+        let pace = &self.appender.store.pace;
+        pace.share_link((end - at) as usize).await;
+        let ask = |link: Revised<MinionClient>| async move {
+            let asked = fetch(pace, link, ANSWER_MAX, capability.clone(), block, (at, end));
             match asked.await.map_err(|error| error.to_string())? {
                 Ok(answer) => check(answer, at, length).map(Some),
                 Err(BlockError::Gone(_)) => Ok(None),
@@ -316,7 +364,7 @@ impl Sources<'_> {
     async fn first<T, Answer: Future<Output = Result<T, String>>>(
         &mut self,
         at: u32,
-        ask: impl Fn(MinionClient) -> Answer,
+        ask: impl Fn(Revised<MinionClient>) -> Answer,
     ) -> Result<T, CopyError> {
         let (mut errors, mut responded) = (Vec::new(), false);
         for _ in 0..self.minions.len() {

@@ -1,13 +1,23 @@
-//! Empties the draining disks: moves each sealed replica to another disk of this minion.
+//! Moves sealed replicas between the disks of this minion: off draining disks, and off full fast ones.
 //!
 //! A move is a copy from the minion itself, so the old file goes only after the new one is read back.
-//! The master sees no change, except that it has the writers seal their open blocks.
+//! The master sees no change, except that it has the writers of a draining disk seal their open blocks.
 
-use super::{Orders, RETRY, TIMEOUT, copy};
-use crate::store::Drive;
-use dfs_proto::{error::BlockError, id::BlockId, minion::DrainObstacle, timing::BLOCK_COPY_MAX};
-use std::sync::Arc;
+use super::{COPY_MAX, Orders, RETRY, TIMEOUT, copy};
+use crate::store::{Destination, Drive};
+use dfs_proto::{error::BlockError, extent::BLOCK_BYTES_MAX, id::BlockId, minion::DrainObstacle};
+use futures::{StreamExt, future::join_all, stream};
+use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
+
+/// A fast disk above the first percentage moves its oldest blocks to slow disks, down to the second.
+const FAST_PERCENTS: (u64, u64) = (75, 70);
+/// The most moves off one disk at once. They go to different disks, and overlap their reads and writes.
+const MOVES_AT_ONCE: usize = 4;
+/// The most blocks that leave a fast disk before its space is judged again.
+const DEMOTED_MAX: usize = 1024;
+/// The pause after such moves, in which a heartbeat measures the freed space.
+const MEASURING: Duration = Duration::from_secs(2);
 
 impl Orders {
     /// Never returns.
@@ -16,13 +26,13 @@ impl Orders {
         loop {
             let mut draining = self.store.drives();
             draining.retain(|drive| drive.drains());
-            for drive in &draining {
-                let mut obstacle = None;
-                for block in self.store.blocks_on(drive) {
-                    obstacle = obstacle.max(self.relocate(drive, block).await.err());
-                }
+            let drains = draining.iter().map(|drive| async {
+                let obstacle = self
+                    .relocate_all(drive, self.store.blocks_on(drive), Destination::Slow)
+                    .await;
                 *drive.obstacle.lock() = obstacle;
-            }
+            });
+            join_all(drains).await;
             match draining.is_empty() {
                 true => drop(rearranged.changed().await),
                 false => sleep(RETRY).await,
@@ -30,15 +40,82 @@ impl Orders {
         }
     }
 
+    /// Keeps room for writers on the fast disks. Never returns.
+    pub(crate) async fn demote_blocks(self: Arc<Self>) {
+        loop {
+            let mut full = self.store.drives();
+            full.retain(|drive| {
+                drive.is_fast()
+                    && drive.failed().is_none()
+                    && drive.percent_used() >= FAST_PERCENTS.0
+            });
+            if !self.store.slow_drives(BLOCK_BYTES_MAX).is_empty() {
+                let moves = full.iter().map(|drive| {
+                    self.relocate_all(drive, self.oldest(drive), Destination::OnlySlow)
+                });
+                join_all(moves).await;
+            }
+            sleep(MEASURING).await;
+        }
+    }
+
+    /// The oldest intact sealed blocks whose move brings a fast disk down to its lower mark.
+    fn oldest(&self, drive: &Arc<Drive>) -> Vec<BlockId> {
+        let (total, free) = drive.room();
+        let mut excess = total
+            .saturating_sub(free)
+            .saturating_sub(total / 100 * FAST_PERCENTS.1);
+        let mut blocks = self.store.blocks_on(drive);
+        blocks.sort_unstable();
+        let replicas = blocks
+            .into_iter()
+            .filter_map(|block| self.store.replica(block));
+        let needed = replicas
+            .filter(|one| one.sealed && !one.damaged && one.length > 0)
+            .take_while(|one| {
+                let lacking = excess;
+                excess = excess.saturating_sub(one.length.into());
+                lacking > 0
+            });
+        needed.map(|one| one.block).take(DEMOTED_MAX).collect()
+    }
+
+    /// Returns the greatest obstacle.
+    async fn relocate_all(
+        &self,
+        drive: &Arc<Drive>,
+        blocks: Vec<BlockId>,
+        destination: Destination,
+    ) -> Option<DrainObstacle> {
+        let moves = stream::iter(blocks).map(|block| self.relocate(drive, block, destination));
+        let greatest = |worst: Option<DrainObstacle>, moved: Result<(), _>| async move {
+            worst.max(moved.err())
+        };
+        moves
+            .buffer_unordered(MOVES_AT_ONCE)
+            .fold(None, greatest)
+            .await
+    }
+
     /// Skips a replica that is open, or that an order copies.
-    async fn relocate(&self, drive: &Arc<Drive>, id: BlockId) -> Result<(), DrainObstacle> {
+    async fn relocate(
+        &self,
+        drive: &Arc<Drive>,
+        id: BlockId,
+        destination: Destination,
+    ) -> Result<(), DrainObstacle> {
+        let is_wanted = drive.drains() || destination == Destination::OnlySlow;
         let block = self.store.block(id);
-        let block = block.filter(|block| drive.drains() && Arc::ptr_eq(&block.drive, drive));
+        let block = block.filter(|block| is_wanted && Arc::ptr_eq(&block.drive, drive));
         let Some((block, replica)) = block.zip(self.store.replica(id)) else {
             return Ok(());
         };
         if replica.damaged {
             return Err(DrainObstacle::Unreadable);
+        }
+        // A disk that starts may have the room, or another copy of the block.
+        if self.store.is_starting() {
+            return Ok(());
         }
         let fits = |other: &Arc<Drive>| other.takes_new() && other.room().1 > replica.length.into();
         if !self.store.drives().iter().any(fits) {
@@ -48,8 +125,8 @@ impl Orders {
         if !replica.sealed || replica.length == 0 || !self.copied.lock().insert(id) {
             return Ok(());
         }
-        let moving = copy::relocate(&self.store, &self.pace, &block, replica.length);
-        let moved = timeout(BLOCK_COPY_MAX, moving).await;
+        let moving = copy::relocate(&self.store, &block, replica.length, destination);
+        let moved = timeout(COPY_MAX, moving).await;
         if !matches!(moved, Ok(Ok(_))) {
             tracing::debug!(block = %id, ?moved, "a replica was not moved");
             // The next start removes a leftover.

@@ -12,8 +12,7 @@ mod stripes;
 use crate::{
     append::Appender,
     cold::Blocks,
-    pace::{Pace, Urgency},
-    store::{Block, Store},
+    store::{Block, Depth, Destination, Store, Work},
 };
 use dfs_host::task;
 use dfs_proto::{
@@ -23,6 +22,7 @@ use dfs_proto::{
     minion::{Finished, Order, Task},
     timing::BLOCK_COPY_MAX,
 };
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, HashSet},
@@ -40,11 +40,8 @@ const UNDER_WAY_MAX: usize = 2048;
 /// Maximum orders that execute concurrently, excluding copies and compactions.
 const AT_ONCE: usize = 8;
 
-/// Maximum concurrent copies.
-const COPIES_AT_ONCE: usize = 2;
-
-/// Bytes charged to the rate limiter per punch, which syncs three times.
-const PUNCH_BYTES: usize = 512 << 10;
+/// Timeout of a copy with its wait behind the others of its disk. Each step has its own, on silence.
+const COPY_MAX: Duration = BLOCK_COPY_MAX.saturating_mul(4);
 
 /// Timeout of one order. On expiry it is reported as failed, and the master decides.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,19 +54,11 @@ pub(crate) struct Orders {
     store: Arc<Store>,
     blocks: Arc<Blocks>,
     appender: Arc<Appender>,
-    pace: Arc<Pace>,
     /// Allows one compaction at a time, to limit disk load.
     compacting: tokio::sync::Mutex<()>,
     /// Allow one encoding and one comparison at a time, to limit their memory and load.
     encoding: Semaphore,
     comparing: Semaphore,
-    /// Admits one punch at a time to the rate limiter, so a copy waits behind at most one.
-    punching: tokio::sync::Mutex<()>,
-    /// Limits concurrent copies.
-    copying: Semaphore,
-    /// Limits verifications of local replicas. A whole disk may be queued here without delaying
-    /// copies.
-    verifying: Semaphore,
     /// Blocks being copied. Two concurrent copies of one block would abort each other.
     copied: Mutex<HashSet<BlockId>>,
     under_way: Mutex<HashSet<(u64, u64)>>,
@@ -81,18 +70,14 @@ pub(crate) struct Orders {
 
 impl Orders {
     /// Creates an idle executor.
-    pub(crate) fn new(blocks: Arc<Blocks>, appender: Arc<Appender>, pace: Arc<Pace>) -> Orders {
+    pub(crate) fn new(blocks: Arc<Blocks>, appender: Arc<Appender>) -> Orders {
         Orders {
             store: Arc::clone(&appender.store),
             blocks,
             appender,
             encoding: Semaphore::new(1),
             comparing: Semaphore::new(1),
-            pace,
             compacting: tokio::sync::Mutex::default(),
-            punching: tokio::sync::Mutex::default(),
-            copying: Semaphore::new(COPIES_AT_ONCE),
-            verifying: Semaphore::new(1),
             copied: Mutex::default(),
             under_way: Mutex::default(),
             finished: Mutex::default(),
@@ -105,6 +90,10 @@ impl Orders {
     pub(crate) fn carry_out(self: &Arc<Self>, orders: Vec<Order>) {
         let mut drops = Vec::new();
         for order in orders {
+            // The block may be on a disk that is still starting. The master repeats the order.
+            if self.store.is_starting() && self.store.block(order.block).is_none() {
+                continue;
+            }
             let key = (order.term, order.number);
             let begun = {
                 let mut under_way = self.under_way.lock();
@@ -145,10 +134,19 @@ impl Orders {
     }
 
     async fn one(&self, order: Order) {
-        if matches!(order.task, Task::Punch { .. }) {
-            let _one = self.punching.lock().await;
-            self.pace.turn(PUNCH_BYTES, Urgency::Someday).await;
+        match (&order.task, self.store.block(order.block)) {
+            (Task::Punch { .. }, Some(block)) => {
+                block
+                    .drive
+                    .load
+                    .step(Work::Move, self.execute(&order))
+                    .await
+            }
+            _ => self.execute(&order).await,
         }
+    }
+
+    async fn execute(&self, order: &Order) {
         let Ok(_turn) = self.turns.acquire().await else {
             return;
         };
@@ -165,7 +163,7 @@ impl Orders {
         let outcome = timeout(TIMEOUT, work).await;
         let outcome = outcome.map_err(|_| "the disk does not answer".to_owned());
         let outcome = outcome.and_then(|done| done.map_err(|error| error.to_string()));
-        self.finish(&order, outcome);
+        self.finish(order, outcome);
     }
 
     async fn seal(&self, block: BlockId, length: u32) -> Result<Option<ReplicaState>, BlockError> {
@@ -210,8 +208,7 @@ impl Orders {
             chain,
             capability: &order.capability,
         };
-        let written =
-            compaction::compaction(&self.blocks, &self.appender, &self.pace, &target, sources);
+        let written = compaction::compaction(&self.blocks, &self.appender, &target, sources);
         let outcome = timeout(BLOCK_COPY_MAX, written).await;
         let outcome = outcome.map_err(|_| "the order timed out".to_owned());
         let outcome = outcome.and_then(|done| done.map_err(|error| error.to_string()));
@@ -226,11 +223,7 @@ impl Orders {
             _ => &self.turns,
         };
         let _turn = turns.acquire().await;
-        let outcome = timeout(
-            BLOCK_COPY_MAX,
-            stripes::convert(&self.blocks, &self.pace, &order),
-        )
-        .await;
+        let outcome = timeout(BLOCK_COPY_MAX, stripes::convert(&self.blocks, &order)).await;
         let outcome = outcome.map_err(|_| "the order timed out".to_owned());
         self.finish(
             &order,
@@ -238,7 +231,7 @@ impl Orders {
         );
     }
 
-    /// Runs a copy or a rebuild under its own concurrency limit.
+    /// Runs a copy or a rebuild in the lanes of its disk.
     async fn copy(&self, order: Order) {
         let (session, length, urgent, sources) = match &order.task {
             Task::Copy {
@@ -251,38 +244,42 @@ impl Orders {
             _ => return,
         };
         let is_look = sources.is_some_and(Vec::is_empty);
-        let turns = if is_look {
-            &self.verifying
-        } else {
-            &self.copying
-        };
-        let Ok(_turn) = turns.acquire().await else {
-            return;
-        };
+        // A returned disk brings many verifications, which wait outside the timeout.
+        let here = self
+            .store
+            .block(order.block)
+            .filter(|block| block.in_service().is_ok());
+        let verified = here.filter(|_| is_look || sources.is_none() && !urgent);
+        let _alone = OptionFuture::from(
+            verified
+                .as_ref()
+                .map(|block| block.drive.load.verifying.lock()),
+        )
+        .await;
         let target = copy::Target {
             block: order.block,
             session,
             length: *length,
             capability: order.capability.clone(),
-            urgency: match urgent {
-                true => Urgency::Now,
-                false => Urgency::Someday,
+            work: match (verified.is_some(), urgent) {
+                (true, _) => Work::Verification,
+                (false, true) => Work::Repair,
+                (false, false) => Work::Move,
             },
+            destination: Destination::Slow,
         };
         if !self.copied.lock().insert(order.block) {
             return self.finish(&order, Err("the block is already being copied".to_owned()));
         }
         let copied = async {
             let copied = match sources {
-                _ if is_look => return self.look(order.block, *length).await,
-                Some(sources) => {
-                    copy::copy(&self.store, &self.appender, &self.pace, &target, sources).await
-                }
-                None => stripes::rebuild(&self.store, &self.blocks, &self.pace, &target).await,
+                _ if is_look => return self.look(order.block).await,
+                Some(sources) => copy::copy(&self.store, &self.appender, &target, sources).await,
+                None => stripes::rebuild(&self.store, &self.blocks, &target).await,
             };
             copied.map_err(|error| error.to_string())
         };
-        let outcome = timeout(BLOCK_COPY_MAX, copied).await;
+        let outcome = timeout(COPY_MAX, copied).await;
         let outcome = outcome.unwrap_or_else(|_| Err("the order timed out".to_owned()));
         if outcome.is_err() && !is_look {
             let discarded = timeout(TIMEOUT, self.store.discard_copy(order.block)).await;
@@ -303,9 +300,11 @@ impl Orders {
 
     /// Verifies the local replica, which counts again if intact. A damaged one stays, because its
     /// intact pieces may exist nowhere else.
-    async fn look(&self, block: BlockId, length: u32) -> Result<ReplicaState, String> {
-        self.pace.turns(length, Urgency::Now).await;
-        let looked = self.store.look(block, true).await;
+    async fn look(&self, block: BlockId) -> Result<ReplicaState, String> {
+        let looked = self
+            .store
+            .look(block, Depth::Paced(Work::Verification))
+            .await;
         let looked = looked.map_err(|error| error.to_string())?;
         Ok(looked.replica)
     }

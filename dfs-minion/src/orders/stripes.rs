@@ -3,8 +3,7 @@
 use super::copy::{CopyError, Pieces, Source, Target, fill};
 use crate::{
     cold::{self, Blocks, Patience, Stripe},
-    pace::Pace,
-    store::Store,
+    store::{Depth, Store},
 };
 use dfs_proto::{
     block::ReplicaState,
@@ -17,13 +16,13 @@ use dfs_proto::{
 use std::sync::Arc;
 
 /// Runs the orders that write nothing. Each reports its result in a call of its own.
-pub(super) async fn convert(blocks: &Blocks, pace: &Pace, order: &Order) -> Result<(), BlockError> {
+pub(super) async fn convert(blocks: &Blocks, order: &Order) -> Result<(), BlockError> {
     let stripe = StripeId::around(order.block);
     match &order.task {
         Task::Encode(coding, shape) if shape.is_valid() => {
-            cold::encode(blocks, pace, (stripe, *shape), coding).await
+            cold::encode(blocks, (stripe, *shape), coding).await
         }
-        Task::Verify(coding) => cold::verify(blocks, pace, stripe, coding).await,
+        Task::Verify(coding) => cold::verify(blocks, stripe, coding).await,
         Task::Describe => cold::describe(blocks, order.block).await,
         task => Err(BlockError::Malformed(format!(
             "an impossible order to {}",
@@ -69,7 +68,6 @@ impl Source for Shard {
 pub(super) async fn rebuild(
     store: &Arc<Store>,
     blocks: &Blocks,
-    pace: &Pace,
     target: &Target,
 ) -> Result<ReplicaState, CopyError> {
     let (_, index) = target
@@ -86,15 +84,13 @@ pub(super) async fn rebuild(
         .replica(target.block)
         .is_some_and(|there| there.sealed)
     {
-        pace.turns(target.length, target.urgency).await;
-        let looked = store.look(target.block, true).await?;
+        let looked = store.look(target.block, Depth::Paced(target.work)).await?;
         if looked.payload.is_some() && looked.payload == stripe.sum(index) {
             return Ok(looked.replica);
         }
     }
     fill(
         store,
-        pace,
         target,
         Shard {
             stripe,

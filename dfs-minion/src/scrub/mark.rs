@@ -1,6 +1,6 @@
 //! The scrubber's per-disk checkpoint: its progress and the damaged blocks that await repair.
 //!
-//! The text file is overwritten once a minute without a sync. A crash may leave it stale or torn,
+//! The text file is overwritten without a sync, only after work. A crash may leave it stale or torn,
 //! which is harmless. Blocks in doubt are read again, and the listed blocks are rechecked.
 
 use dfs_host::disk::Disk;
@@ -13,13 +13,17 @@ const NAME: &str = "scrubbed";
 const DAMAGED_MAX: usize = 4096;
 
 /// Maximum file size.
-const BYTES_MAX: usize = 20 + DAMAGED_MAX * 17;
+const BYTES_MAX: usize = 43 + DAMAGED_MAX * 17;
 
 /// The first line is the time, in seconds since 1970; each line after it is a block, in hexadecimal.
-#[derive(Debug, PartialEq, Eq)]
+/// An unfinished pass adds the line `after BLOCK`.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
+    /// The start of the last complete pass.
     pub(super) upto: Duration,
     pub(super) damaged: Vec<BlockId>,
+    /// The last block of the running pass.
+    pub(super) after: Option<BlockId>,
 }
 
 impl Mark {
@@ -36,7 +40,9 @@ impl Mark {
             let number = u64::from_str_radix(line, 16);
             number.ok().map(BlockId)
         });
+        let after = blocks.lines().find_map(|line| line.strip_prefix("after "));
         Some(Mark {
+            after: after.and_then(|id| u64::from_str_radix(id, 16).ok().map(BlockId)),
             upto: Duration::from_secs(time.parse().ok()?),
             damaged: damaged.collect(),
         })
@@ -52,6 +58,7 @@ impl Mark {
         for block in self.damaged.iter().take(DAMAGED_MAX) {
             writeln!(text, "{:016x}", block.0).expect("writing to a String cannot fail");
         }
+        text.extend(self.after.map(|block| format!("after {:016x}\n", block.0)));
         file.write_at(&[text.as_bytes()], 0)?;
         file.set_len(text.len() as u64)
     }
@@ -69,6 +76,7 @@ mod tests {
         for (seconds, damaged) in [(1_800_000_000, 5), (7, 0), (8, 9000)] {
             let mut mark = Mark {
                 upto: Duration::from_secs(seconds),
+                after: (seconds > 7).then_some(BlockId(seconds)),
                 damaged: (0..damaged).map(|n| BlockId(n << 40 | 0xf)).collect(),
             };
             mark.write(&*disk).expect("written");

@@ -185,7 +185,11 @@ impl Catalog {
             let drives = self.drives.read();
             let working = drives.iter().filter(works);
             state.copy = None;
-            state.drive = working.max_by_key(|drive| drive.room().1).cloned();
+            // The log's small syncs suit a fast disk, and let hard disks sleep.
+            let suits = |drive: &Drive| drive.is_fast() && drive.room().1 >= 4 * LEFT_MIN + bytes;
+            state.drive = working
+                .max_by_key(|drive| (suits(drive), drive.room().1))
+                .cloned();
         }
         let drive = state.drive.clone()?;
         drive.taken(bytes);

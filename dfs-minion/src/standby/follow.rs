@@ -4,7 +4,7 @@
 //! most ten times a second. Each reply batches the records logged since the previous one.
 
 use super::catalog::{Catalog, Taken};
-use crate::pace::{Pace, Urgency};
+use crate::store::Store;
 use dfs_host::{task, threads};
 use dfs_proto::{
     error::FsError,
@@ -52,8 +52,8 @@ pub(crate) struct Follower {
     pub(crate) catalog: Arc<Catalog>,
     /// A separate link pool, so that heartbeats do not queue behind snapshots.
     pub(crate) control: Pool<ControlClient>,
-    /// Throttles snapshot transfers as background work.
-    pub(crate) pace: Arc<Pace>,
+    /// Its pace throttles snapshot transfers.
+    pub(crate) store: Arc<Store>,
     /// The verification period, and the delay before the first verification.
     pub(crate) scrub: (Duration, Duration),
     /// The master of the current registration.
@@ -151,7 +151,7 @@ impl Follower {
             }
         };
         if let StandbyReply::Snapshot { part, .. } = &answer {
-            self.pace.turn(part.bytes.0.len(), Urgency::Now).await;
+            self.store.pace.turn(part.bytes.0.len()).await;
         }
         let filesystem = master.filesystem;
         on(&self.catalog, move |catalog| {

@@ -3,7 +3,7 @@
 use super::{
     block::{Block, FileGuard, Phase},
     catalog::{Store, on_drive},
-    drive::{BLOCKS, Drive},
+    drive::Drive,
     open::blocks_of,
     recover,
 };
@@ -35,7 +35,6 @@ impl Block {
 impl Store {
     /// Recovers the blocks of a new or returning drive. Blocking.
     pub(crate) fn scan(&self, drive: Arc<Drive>) -> io::Result<Scanned> {
-        drive.disk.create_folder(BLOCKS)?;
         let found = blocks_of(&drive, self.filesystem.get().copied())?;
         match drive.failed() {
             Some(why) => Err(io::Error::other(why.to_owned())),
@@ -50,11 +49,16 @@ impl Store {
                 self.forget_drive(&earlier);
             }
         }
-        for block in found {
-            self.adopt(Arc::new(block)).await;
-        }
+        self.adopt_all(found).await;
         self.drives.write().push(drive);
         self.rearranged.send_replace(());
+    }
+
+    pub(super) async fn adopt_all(&self, found: Vec<Block>) {
+        for block in found {
+            self.adopt(Arc::new(block)).await;
+            tokio::task::consume_budget().await;
+        }
     }
 
     /// Serves a returning replica, unless a working drive has one that is no worse.
@@ -73,7 +77,7 @@ impl Store {
         let needless = match present {
             None => return,
             Some(present) if present.is_whole() => found,
-            Some(present) if present.is_damaged() && found.is_whole() => {
+            Some(present) if found.is_whole() => {
                 let _alone = FileGuard::of_any(&present).await;
                 self.put(&found);
                 present

@@ -134,6 +134,8 @@ pub(super) struct State {
     pub(super) tail: Option<Box<Tail>>,
     /// The punched ranges.
     pub(super) holes: Option<Arc<Holes>>,
+    /// The number of the last punch, while only the disk's list has described the block.
+    pub(super) listed: Option<u32>,
     /// Whether a task has exclusive access to punch or replace the file.
     pub(super) changing: bool,
     /// The last executed order, as (term, number).
@@ -141,6 +143,12 @@ pub(super) struct State {
 }
 
 impl State {
+    /// The number of the last punch.
+    pub(super) fn punched(&self) -> u32 {
+        let known = self.holes.as_ref().map(|holes| holes.count);
+        known.or(self.listed).unwrap_or(0)
+    }
+
     /// Whether its file is being written, synced or changed.
     pub(super) fn is_busy(&self) -> bool {
         let tail = self.tail.as_ref();
@@ -192,6 +200,7 @@ impl Block {
                 watchers: 0,
                 tail: tail.map(Box::new),
                 holes: None,
+                listed: None,
                 changing: false,
                 order: (0, 0),
             }),
@@ -217,7 +226,7 @@ impl Block {
             synced: state.synced,
             sealed: state.phase == Phase::Sealed,
             damaged: state.damaged,
-            punched: state.holes.as_ref().map_or(0, |holes| holes.count),
+            punched: state.punched(),
         })
     }
 

@@ -1,13 +1,23 @@
-//! The block catalog: maps ids to local replicas and chooses the drive for new blocks.
+//! The block catalog: maps ids to local replicas.
 
-use super::{block::Block, drive::Drive, opened::OpenFiles, read::Buffers, write::Accepted};
-use crate::{format::BlockHeader, metrics::Metrics};
+use super::{
+    block::Block,
+    choice::Destination,
+    drive::Drive,
+    load::REQUEST_TERM,
+    opened::OpenFiles,
+    read::Buffers,
+    write::{Accepted, bounds},
+};
+use crate::{format::BlockHeader, metrics::Metrics, pace::Pace};
 use bytes::Bytes;
 use dfs_host::clock::Clock;
 use dfs_proto::{
     block::{Piece, ReplicaState},
     error::BlockError,
+    extent::BLOCK_BYTES_MAX,
     id::{BlockId, FilesystemId, SessionId},
+    minion::REPORT_PAGE_MAX,
 };
 use lru::LruCache;
 use parking_lot::{Mutex, RwLock};
@@ -25,6 +35,9 @@ use tokio::sync::{oneshot, watch};
 /// rejects the block, at commit.
 const REFUSED_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("not zero");
 
+/// The writer of a block with less room than this is about to begin another.
+const STREAM_END_BYTES: u32 = 1 << 20;
+
 /// The drives, in the order of their addition.
 pub(crate) type Drives = Arc<RwLock<Vec<Arc<Drive>>>>;
 
@@ -32,7 +45,13 @@ pub(crate) type Drives = Arc<RwLock<Vec<Arc<Drive>>>>;
 pub(crate) struct Store {
     /// Counters of the calls that this store serves.
     pub(crate) metrics: Metrics,
+    /// The limits that all background work shares.
+    pub(crate) pace: Pace,
     pub(super) drives: Drives,
+    /// Held while a disk is chosen.
+    pub(super) choosing: Mutex<()>,
+    /// The copies that programs have read since the master was last informed.
+    read: Mutex<BTreeSet<BlockId>>,
     /// Signals a new, removed or draining drive.
     pub(crate) rearranged: watch::Sender<()>,
     /// Open blocks that left with a drive. No block report reveals their loss.
@@ -55,7 +74,12 @@ pub(crate) struct Store {
 
 impl Store {
     /// Creates a store from drives and their recovered blocks.
-    pub(super) fn of(drives: Vec<Arc<Drive>>, found: Vec<Block>, clock: Arc<dyn Clock>) -> Store {
+    pub(super) fn of(
+        drives: Vec<Arc<Drive>>,
+        found: Vec<Block>,
+        filesystem: Option<FilesystemId>,
+        (clock, pace): (Arc<dyn Clock>, Pace),
+    ) -> Store {
         let damaged = found.iter().filter(|block| block.is_damaged());
         let changed = damaged.map(|block| block.id).collect();
         let has_shards = AtomicBool::new(found.iter().any(|block| block.id.is_shard()));
@@ -73,7 +97,10 @@ impl Store {
             blocks: RwLock::new(blocks.collect()),
             refused: Mutex::new(LruCache::new(REFUSED_MAX)),
             has_shards,
-            filesystem: OnceLock::new(),
+            filesystem: filesystem.map_or_else(OnceLock::new, OnceLock::from),
+            pace,
+            choosing: Mutex::default(),
+            read: Mutex::default(),
             clock,
         }
     }
@@ -160,6 +187,22 @@ impl Store {
         self.changed.lock().extend(blocks);
     }
 
+    /// Records a program's read, which keeps the block from counting as cold.
+    pub(crate) fn note_read(&self, id: BlockId) {
+        let mut read = self.read.lock();
+        if read.len() < REPORT_PAGE_MAX && !id.is_shard() {
+            read.insert(id);
+        }
+    }
+
+    /// Takes the local copies that programs have read since the last call.
+    pub(crate) fn take_read(&self) -> Vec<BlockId> {
+        let read = std::mem::take(&mut *self.read.lock());
+        read.into_iter()
+            .filter(|id| self.block(*id).is_some())
+            .collect()
+    }
+
     /// Accepts an append at the end of its block. An append at offset 0 creates the block.
     pub(crate) fn accept(
         &self,
@@ -172,8 +215,16 @@ impl Store {
         let header = self.header(id, session)?;
         let block = match self.block(id).filter(|block| !block.is_gone()) {
             Some(block) => block,
-            None => self.make(id, session)?,
+            None => {
+                if bounds(pieces).0 > 0 {
+                    self.require_started()?;
+                }
+                self.make(id, session)?
+            }
         };
+        let continues = bounds(pieces).1 <= BLOCK_BYTES_MAX - STREAM_END_BYTES;
+        block.drive.load.note_stream(id, continues);
+        block.drive.load.note_use(REQUEST_TERM);
         let accepted = block.accept(session, &header, pieces, bytes, sync);
         Ok((Arc::clone(&block), accepted?))
     }
@@ -193,26 +244,14 @@ impl Store {
         })
     }
 
-    /// Chooses the drive with the most free space for a new block.
-    pub(super) fn roomiest(&self, id: BlockId) -> Result<Arc<Drive>, BlockError> {
-        let drives = self.drives.read();
-        let roomy = drives.iter().filter(|drive| drive.takes_new());
-        let drive = roomy.max_by_key(|drive| drive.room().1).cloned();
-        drive.ok_or_else(|| {
-            let failed = drives.iter().all(|drive| drive.failed().is_some());
-            if failed {
-                BlockError::DiskFailed(id)
-            } else {
-                BlockError::Full
-            }
-        })
-    }
-
     fn make(&self, id: BlockId, session: SessionId) -> Result<Arc<Block>, BlockError> {
         if self.refused.lock().contains(&id) {
             return Err(BlockError::Fenced(session));
         }
-        let drive = self.roomiest(id)?;
+        let drive = self.choose((id, BLOCK_BYTES_MAX), Destination::Fast, |drive| {
+            drive.load.note_stream(id, true);
+            drive
+        })?;
         let fresh = Arc::new(Block::unmade(id, drive, session));
         let mut blocks = self.blocks.write();
         let block = blocks.entry(id).or_insert_with(|| Arc::clone(&fresh));

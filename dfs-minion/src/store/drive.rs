@@ -4,7 +4,13 @@
 //! The kernel may have dropped unwritten pages, so a retry could falsely succeed. A repaired disk
 //! returns as a new drive.
 
-use super::{burst::Burst, threads::DiskThreads};
+use super::{
+    burst::Burst,
+    load::Load,
+    sealed_list::SealedList,
+    speed::{self, Speed},
+    threads::DiskThreads,
+};
 use crate::marker::{self, MarkerError};
 use dfs_host::{
     disk::{self, Disk, DiskSpace, is_scarce},
@@ -16,7 +22,7 @@ use std::{
     io,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -27,6 +33,13 @@ pub(crate) const BLOCKS: &str = "blocks";
 
 /// The file that exists while the drive is being emptied.
 pub(crate) const DRAINING: &str = "draining";
+
+/// The file whose word `fast` or `slow` overrides the kernel's class of the disk.
+const CLASS: &str = "class";
+
+/// The file that measures a crawling disk, which gets no other writes.
+const PROBE: &str = "probe";
+const PROBE_BYTES: u32 = 1 << 20;
 
 /// Free bytes required beyond the reserve to accept a new block.
 const NEW_BLOCK_BYTES: u64 = 4 << 20;
@@ -42,6 +55,20 @@ pub(crate) struct Drive {
     /// The thread pool for blocking I/O.
     pub(crate) threads: DiskThreads,
     pub(super) burst: Burst,
+    /// Its use by programs, and its background work.
+    pub(crate) load: Load,
+    pub(super) speed: Speed,
+    pub(super) sealed: Mutex<SealedList>,
+    /// Its claim to the next block, among equally suited disks.
+    pub(super) credit: AtomicI64,
+    /// The milliseconds by which its scrub is behind schedule.
+    pub(crate) scrub_late_ms: AtomicU64,
+    is_rotational: bool,
+    is_fast: AtomicBool,
+    is_starting: AtomicBool,
+    crawls: AtomicBool,
+    /// The earliest time of the next probe. It is held during one.
+    probing: Mutex<Instant>,
     /// The start of each running write and sync of a block.
     writing: Mutex<Vec<Instant>>,
     /// Total size of the block files.
@@ -138,7 +165,18 @@ impl Drive {
         };
         let drains = AtomicBool::new(disk.open(DRAINING).is_ok());
         let threads = DiskThreads::start("disk", threads, panicked)?;
+        let is_rotational = disk.is_rotational();
         Ok(Drive {
+            load: Load::default(),
+            speed: Speed::default(),
+            sealed: Mutex::new(SealedList::new(id, Arc::clone(&disk))),
+            credit: AtomicI64::new(0),
+            scrub_late_ms: AtomicU64::new(0),
+            is_rotational,
+            is_fast: AtomicBool::new(stated_fast(&*disk).unwrap_or(!is_rotational)),
+            is_starting: AtomicBool::new(false),
+            crawls: AtomicBool::new(false),
+            probing: Mutex::new(Instant::now()),
             id,
             path,
             disk,
@@ -212,11 +250,77 @@ impl Drive {
         Ok(())
     }
 
-    /// Runs a write or a sync, for [`Drive::longest_write`].
-    pub(super) fn timed<T>(&self, write: impl FnOnce() -> T) -> T {
+    /// Whether its class is fast.
+    pub(crate) fn is_fast(&self) -> bool {
+        self.is_fast.load(Ordering::Relaxed)
+    }
+
+    /// Whether it is in service, and its blocks are still being found.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.is_starting.load(Ordering::Acquire) && self.failed().is_none()
+    }
+
+    pub(super) fn set_starting(&self, is_starting: bool) {
+        self.is_starting.store(is_starting, Ordering::Release);
+    }
+
+    /// Whether it is far slower than the other disks of its class.
+    pub(crate) fn crawls(&self) -> bool {
+        self.crawls.load(Ordering::Relaxed) && self.failed().is_none()
+    }
+
+    pub(super) fn set_crawling(&self, crawls: bool) {
+        match (self.crawls.swap(crawls, Ordering::Relaxed), crawls) {
+            (false, true) => tracing::info!(
+                disk = self.path,
+                "a disk is far slower than the others, and gets no new blocks"
+            ),
+            (true, false) => tracing::info!(disk = self.path, "a slow disk gets new blocks again"),
+            _ => {}
+        }
+    }
+
+    /// Measures a crawling disk, for at most a tenth of its time. Blocking.
+    pub(crate) fn probe(&self) {
+        let began = Instant::now();
+        let Some(mut next) = self
+            .probing
+            .try_lock()
+            .filter(|next| self.crawls() && **next <= began)
+        else {
+            return;
+        };
+        let (mut bytes, units) = (vec![0x5a; PROBE_BYTES as usize], speed::units(PROBE_BYTES));
+        let mut once = || {
+            disk::remove_if_there(&*self.disk, PROBE)?;
+            let file = self.disk.create(PROBE)?;
+            self.speed.timed(2 * units, || {
+                file.write_at(&[&bytes], 0)?;
+                file.sync()?;
+                file.forget_cached(0, PROBE_BYTES.into());
+                file.read_at(&mut bytes, 0)
+            })?;
+            self.disk.remove(PROBE)
+        };
+        // A disk that fails the probe stays out of the choice.
+        for _ in 0..speed::WINDOW_UNITS / units {
+            if once().is_err() || began.elapsed() > Duration::from_secs(1) {
+                break;
+            }
+        }
+        *next = began + began.elapsed().min(Duration::from_secs(6)) * 10;
+    }
+
+    /// The bytes that a copy writes at once beside programs.
+    pub(crate) fn burst_bytes(&self) -> u32 {
+        self.burst.bytes()
+    }
+
+    /// Runs a write or a sync of so many units, for its speed and for [`Drive::longest_write`].
+    pub(super) fn timed<T>(&self, units: u32, write: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         self.writing.lock().push(began);
-        let written = write();
+        let written = self.speed.timed(units, write);
         self.writing.lock().retain(|one| *one != began);
         written
     }
@@ -244,6 +348,8 @@ impl Drive {
         if let Err(why) = self.is_there() {
             return self.fail(&why);
         }
+        let is_fast = stated_fast(&*self.disk).unwrap_or(!self.is_rotational);
+        self.is_fast.store(is_fast, Ordering::Relaxed);
         match self.disk.space() {
             Ok(space) => {
                 *self.space.lock() = space;
@@ -307,17 +413,41 @@ impl Drive {
         (space.total, free)
     }
 
+    /// The part of its file system that is not available for blocks, in percent.
+    pub(crate) fn percent_used(&self) -> u64 {
+        let (total, free) = self.room();
+        total.saturating_sub(free) / (total / 100).max(1)
+    }
+
     /// Whether a replacement file of `bytes` fits next to the original. It may temporarily use half
     /// of the reserve, which open blocks also need.
     pub(crate) fn has_room_beside(&self, bytes: u64) -> bool {
         let gone = self.gone.load(Ordering::Relaxed);
         let free = self.space.lock().free.saturating_sub(gone);
-        self.failed().is_none() && !self.drains() && free >= bytes + self.reserve / 2
+        self.failed().is_none()
+            && !self.drains()
+            && !self.crawls()
+            && free >= bytes + self.reserve / 2
     }
 
     /// Whether the drive accepts new blocks.
     pub(crate) fn takes_new(&self) -> bool {
-        self.failed().is_none() && !self.drains() && self.room().1 >= NEW_BLOCK_BYTES
+        self.failed().is_none()
+            && !self.drains()
+            && !self.is_starting()
+            && self.room().1 >= NEW_BLOCK_BYTES
+    }
+}
+
+/// The class that the administrator has given a disk, if any. Blocking.
+fn stated_fast(disk: &dyn Disk) -> Option<bool> {
+    let mut bytes = [0; 16];
+    let got = disk.open(CLASS).ok()?.read_at(&mut bytes, 0).ok()?;
+    let word = String::from_utf8_lossy(&bytes[..got]).to_lowercase();
+    match word.trim_start_matches('\u{feff}').trim() {
+        "fast" => Some(true),
+        "slow" => Some(false),
+        _ => None,
     }
 }
 

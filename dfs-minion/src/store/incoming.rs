@@ -7,8 +7,11 @@
 use super::{
     block::{Block, FileGuard, Phase, file_name},
     catalog::{Store, on_drive},
-    drive::{BLOCKS, is_full},
+    choice::Destination,
+    drive::{BLOCKS, Drive, is_full},
     holes,
+    lane::{Ticket, Work},
+    opened::Opened,
     write::Accepted,
 };
 use bytes::Bytes;
@@ -25,22 +28,27 @@ use std::{
 
 impl Store {
     /// Starts a copy, preferring the drive of an existing replica if both fit. No other copy of the
-    /// block may be in progress.
+    /// block may be in progress. The ticket is for the drive's writing lane.
     pub(crate) fn begin_copy(
         &self,
-        id: BlockId,
+        (id, length): (BlockId, u32),
         session: SessionId,
-        length: u32,
-    ) -> Result<Arc<Block>, BlockError> {
-        let here = self.block(id).filter(|block| !block.is_gone());
-        let drive = match here {
-            Some(here) if here.drive.has_room_beside(u64::from(length)) => Arc::clone(&here.drive),
-            _ => self.roomiest(id)?,
+        (destination, work): (Destination, Work),
+    ) -> Result<(Arc<Block>, Ticket), BlockError> {
+        let here = self
+            .block(id)
+            .filter(|block| !block.is_gone() && destination != Destination::OnlySlow);
+        let occupy = |drive: Arc<Drive>| (drive.load.queue_copy(work), drive);
+        let (ticket, drive) = match here {
+            Some(here) if here.drive.has_room_beside(u64::from(length)) => {
+                occupy(Arc::clone(&here.drive))
+            }
+            _ => self.choose((id, length), destination, occupy)?,
         };
         let copy = Arc::new(Block::unmade(id, drive, session));
         copy.incoming.store(true, Ordering::Relaxed);
         self.incoming.lock().insert(id, Arc::clone(&copy));
-        Ok(copy)
+        Ok((copy, ticket))
     }
 
     /// Appends the next pieces to a copy.
@@ -74,8 +82,10 @@ impl Store {
         copy: &Arc<Block>,
         length: u32,
         given_up: GivenUp,
+        work: Work,
     ) -> Result<(), BlockError> {
         self.end(copy, length).await?;
+        let back = self.read_back(copy, work).await?;
         let turn = FileGuard::of_sealed(copy).await?;
         // Do not wait for a replica on a failed disk: its I/O may never complete.
         let before = self
@@ -86,7 +96,7 @@ impl Store {
             None => None,
         };
         let store = Arc::clone(self);
-        let job = move || store.install(&turn, before, &given_up);
+        let job = move || store.install((&turn, &back), before, &given_up);
         on_drive(&copy.drive, copy.id, job).await?
     }
 
@@ -100,19 +110,14 @@ impl Store {
         on_drive(&copy.drive, id, move || store.remove_file(&file)).await?
     }
 
-    /// Verifies and installs a copy. `before` guards the existing replica, if any.
+    /// Installs a verified copy. `before` guards the existing replica, if any.
     fn install(
         &self,
-        copy: &FileGuard,
+        (copy, back): (&FileGuard, &Opened),
         before: Option<FileGuard>,
         given_up: &GivenUp,
     ) -> Result<(), BlockError> {
         let (copy, id) = (copy.block(), copy.block().id);
-        let damaged = BlockError::Damaged {
-            block: id,
-            offset: 0,
-        };
-        let back = self.read_back(copy).ok_or(damaged)?;
         if !self.claim_copy(copy) {
             return Err(BlockError::NotHere(id));
         }
@@ -121,10 +126,12 @@ impl Store {
         let disk = &*copy.drive.disk;
         // Persist the hole list before the rename, so that placeholder zeros are never read as
         // data.
-        let listed = match has_holes {
+        let replaces = disk.open(&file_name(id)).is_ok();
+        let unlisted = if replaces { copy.unlist() } else { Ok(()) };
+        let listed = unlisted.and_then(|()| match has_holes {
             true => holes::begin(disk, id, &holes),
             false => holes::forget(disk, id),
-        };
+        });
         let renamed = listed.and_then(|()| disk.rename(&copy.file_name(), &file_name(id)));
         renamed.map_err(|error| {
             // Nothing has changed. Register the copy again, so that `discard_copy` removes its
@@ -169,6 +176,7 @@ impl Store {
         }
         // Evict again: a reader may have cached the old file meanwhile.
         self.opened.forget(id);
+        self.list(copy);
         drop(before);
         copy.in_service()
     }
@@ -197,7 +205,7 @@ impl Block {
         let removed = disk.remove(&file_name(self.id));
         let removed = removed.and_then(|()| holes::forget(disk, self.id));
         let (block, on) = (self.id.0, &self.drive.path);
-        if removed.is_err() || !self.drive.drains() {
+        if removed.is_err() || !(self.drive.drains() || self.drive.is_fast()) {
             tracing::info!(block, disk = %on, ?removed, "duplicate dropped: another disk has a better replica");
         }
     }

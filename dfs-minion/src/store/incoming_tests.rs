@@ -1,13 +1,14 @@
 //! Tests that incoming copies replace damaged replicas atomically.
 
 use super::{
+    Block, Depth, Destination, Work,
     block::file_name,
     holes::holes_tests::{BLOCK, PIECE, PIECES, runtime, sealed},
     world::{SESSION, World, open_all, open_store, pieces_of},
 };
 use dfs_host::disk::{Crash, Disk, Fault, SimulatedDisk};
 use dfs_proto::{error::BlockError, service::GivenUp};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 const LENGTH: u32 = PIECE * PIECES;
 const LATER: Duration = Duration::from_secs(1);
@@ -25,22 +26,35 @@ async fn damaged(seed: u64) -> World {
     let world = sealed(seed).await;
     let at = u64::from(PIECE) * 10 + 1000;
     world.disk.flip(&file_name(BLOCK), at, 1).expect("there");
-    let looked = world.store.look(BLOCK, true).await.expect("there");
+    let looked = world
+        .store
+        .look(BLOCK, Depth::Paced(Work::Scrub))
+        .await
+        .expect("there");
     assert!(looked.replica.damaged);
     world
+}
+
+fn begin(world: &World) -> Result<Arc<Block>, BlockError> {
+    let begun = world
+        .store
+        .begin_copy((BLOCK, LENGTH), SESSION, (Destination::Slow, Work::Repair));
+    begun.map(|(copy, _)| copy)
 }
 
 /// Writes and installs a copy with the given holes, as a copy order does.
 async fn copy(world: &World, given_up: GivenUp) -> Result<(), BlockError> {
     let store = &world.store;
-    let copy = store.begin_copy(BLOCK, SESSION, LENGTH)?;
+    let copy = begin(world)?;
     let (pieces, bytes) = pieces_of(BLOCK, 0, &[PIECE; PIECES as usize]);
     let (first, rest) = pieces.split_at(7);
     let at = 7 * PIECE as usize;
     for (pieces, bytes) in [(first, bytes.slice(..at)), (rest, bytes.slice(at..))] {
         store.append_to_copy(&copy, SESSION, pieces, &bytes).await?;
     }
-    store.place_copy(&copy, LENGTH, given_up).await
+    store
+        .place_copy(&copy, LENGTH, given_up, Work::Repair)
+        .await
 }
 
 #[test]
@@ -48,10 +62,7 @@ fn a_copy_replaces_a_damaged_replica_once_complete() {
     runtime().block_on(async {
         let world = damaged(1).await;
         let used = world.store.drives()[0].held();
-        let begun = world
-            .store
-            .begin_copy(BLOCK, SESSION, LENGTH)
-            .expect("free space");
+        let begun = begin(&world).expect("free space");
         let there = world.store.replica(BLOCK).expect("still there");
         assert!(there.damaged && there.length == LENGTH);
         world.read(BLOCK, 0, PIECE).await.expect("whole here");
@@ -76,17 +87,16 @@ fn a_copy_replaces_a_damaged_replica_once_complete() {
 fn a_dropped_copy_is_never_installed() {
     runtime().block_on(async {
         let world = damaged(2).await;
-        let begun = world
-            .store
-            .begin_copy(BLOCK, SESSION, LENGTH)
-            .expect("free space");
+        let begun = begin(&world).expect("free space");
         let (pieces, bytes) = pieces_of(BLOCK, 0, &[PIECE]);
         let store = &world.store;
         let append = || store.append_to_copy(&begun, SESSION, &pieces, &bytes);
         append().await.expect("free space");
         store.drop_blocks(&[BLOCK]).await.expect("dropped");
         assert_eq!(append().await, Err(BlockError::NotHere(BLOCK)));
-        let placed = store.place_copy(&begun, PIECE, GivenUp::default()).await;
+        let placed = store
+            .place_copy(&begun, PIECE, GivenUp::default(), Work::Repair)
+            .await;
         assert_eq!(placed, Err(BlockError::NotHere(BLOCK)));
         assert_eq!(store.replica(BLOCK), None);
         assert_eq!(world.disk.list("blocks").expect("there"), [""; 0]);
@@ -156,7 +166,11 @@ fn a_power_cut_during_a_copy_leaves_the_old_or_the_new_replica() {
                 let copied = copy(&world, given_up()).await;
                 world.disk.crash(Crash::Power);
                 world.store = open_store(&world.disk);
-                let there = world.store.look(BLOCK, true).await.expect("there");
+                let there = world
+                    .store
+                    .look(BLOCK, Depth::Paced(Work::Scrub))
+                    .await
+                    .expect("there");
                 let there = there.replica;
                 let is_new = there.sealed && !there.damaged && there.length == LENGTH;
                 assert!(copied.is_err() || is_new, "{there:?} after {call}");
@@ -192,7 +206,7 @@ fn a_copy_uses_another_disk_if_the_original_disk_is_full() {
             assert_eq!(world.store.drives()[0].has_room_beside(length.into()), fits);
         }
         world.store.drives()[0].note_full();
-        let begun = world.store.begin_copy(BLOCK, SESSION, LENGTH);
+        let begun = begin(&world);
         assert_eq!(begun.map(|_| ()), Err(BlockError::Full));
 
         let other = SimulatedDisk::new(6, 64 << 20);
@@ -203,7 +217,11 @@ fn a_copy_uses_another_disk_if_the_original_disk_is_full() {
         assert_eq!(gone, Err(BlockError::Gone(BLOCK)));
         assert_eq!(world.disk.list("blocks").expect("there"), [""; 0]);
         assert_eq!(world.store.drives()[0].held(), (0, 0));
-        let there = world.store.look(BLOCK, true).await.expect("there");
+        let there = world
+            .store
+            .look(BLOCK, Depth::Paced(Work::Scrub))
+            .await
+            .expect("there");
         assert!(there.replica.sealed && !there.replica.damaged);
     });
 }

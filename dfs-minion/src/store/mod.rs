@@ -6,24 +6,36 @@ mod attach;
 mod block;
 mod burst;
 mod catalog;
+mod choice;
 mod drive;
 mod holes;
 mod incoming;
+mod lane;
+mod listed;
+mod load;
 mod look;
 mod open;
 mod opened;
 mod read;
 mod recover;
 mod seal;
+mod sealed_list;
+mod speed;
+mod start;
 mod threads;
 mod write;
 
 pub(crate) use block::{Block, Pending};
 pub(crate) use catalog::{Drives, Store, on_drive};
+pub(crate) use choice::Destination;
 pub(crate) use drive::{BLOCKS, DRAINING, Drive, is_full};
+pub(crate) use lane::{Ticket, Work};
+pub(crate) use look::Depth;
 pub(crate) use read::READ_BYTES_MAX;
 pub(crate) use write::Accepted;
 
+#[cfg(test)]
+mod disks_tests;
 #[cfg(test)]
 mod incoming_tests;
 #[cfg(test)]

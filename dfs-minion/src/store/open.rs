@@ -1,17 +1,16 @@
 //! Discovers and recovers the blocks on each drive at startup.
 //!
-//! Open blocks are truncated after their last good piece and synced, so all reported state is
-//! durable. Recovery is idempotent.
+//! A block in the list of sealed blocks is not opened. Open blocks are truncated after their last good
+//! piece and synced, so all reported state is durable. Recovery is idempotent.
 
 use super::{
     block::{Block, Phase, Tail, block_of, file_name, is_partial_copy},
-    catalog::Store,
     drive::{BLOCKS, Drive, is_full},
     holes::{self, Sidecar},
     recover::{self, Found},
+    sealed_list::Entry,
 };
 use dfs_host::{
-    clock::Clock,
     disk::{DiskFile, is_broken, is_scarce},
     threads,
 };
@@ -32,53 +31,30 @@ use std::{
 /// Maximum additional threads that scan one drive.
 const THREADS: usize = 8;
 
-impl Store {
-    /// Opens the blocks on all drives. `filesystem` comes from their markers. Blocking.
+#[cfg(any(test, fuzzing))]
+impl super::catalog::Store {
+    /// Like `start`, but scans the drives in turn, and needs no runtime. Blocking.
     pub(crate) fn open(
         drives: Vec<Arc<Drive>>,
         filesystem: Option<FilesystemId>,
-        clock: Arc<dyn Clock>,
-    ) -> io::Result<Store> {
-        let look = |drive: &Arc<Drive>| {
-            if drive.failed().is_some() {
-                return Ok(Vec::new());
-            }
-            let created = drive.disk.create_folder(BLOCKS);
-            match created.and_then(|()| blocks_of(drive, filesystem)) {
-                Err(error) if is_broken(&error) && drives.len() > 1 => {
-                    drive.fail(&format!("its blocks cannot be scanned: {error}"));
-                    Ok(Vec::new())
-                }
-                found => found,
-            }
-        };
-        // Scan the disks in parallel, because each may take minutes.
-        let found: io::Result<Vec<Vec<Block>>> = match threads::simulated() {
-            Some(_) => drives.iter().map(look).collect(),
-            None => std::thread::scope(|scope| {
-                let looks: Vec<_> = drives
-                    .iter()
-                    .map(|drive| scope.spawn(move || look(drive)))
-                    .collect();
-                let panicked = |_| Err(io::Error::other("the disk scan panicked"));
-                let found = looks.into_iter();
-                found
-                    .map(|look| look.join().unwrap_or_else(panicked))
-                    .collect()
-            }),
-        };
-        let found = found?.into_iter().flatten().collect();
-        let store = Store::of(drives, deduplicate(found), clock);
-        if let Some(filesystem) = filesystem {
-            store.join(filesystem);
+        clock: Arc<dyn dfs_host::clock::Clock>,
+    ) -> io::Result<Self> {
+        let mut found = Vec::new();
+        for drive in &drives {
+            found.extend(blocks_of(drive, filesystem)?);
         }
-        Ok(store)
+        Ok(Self::of(
+            drives,
+            deduplicate(found),
+            filesystem,
+            (clock, Default::default()),
+        ))
     }
 }
 
 /// Removes all but the best replica of each block. A failed disk may return with blocks that were
 /// since copied to another disk.
-fn deduplicate(mut found: Vec<Block>) -> Vec<Block> {
+pub(super) fn deduplicate(mut found: Vec<Block>) -> Vec<Block> {
     found.sort_by_key(|block| block.id);
     found.dedup_by(|other, kept| {
         if other.id != kept.id {
@@ -111,6 +87,7 @@ pub(super) fn blocks_of(
     drive: &Arc<Drive>,
     filesystem: Option<FilesystemId>,
 ) -> io::Result<Vec<Block>> {
+    drive.disk.create_folder(BLOCKS)?;
     let names: BTreeSet<String> = drive.disk.list(BLOCKS)?.into_iter().collect();
     for name in names.iter().filter(|name| is_partial_copy(name)) {
         drive.disk.remove(&format!("{BLOCKS}/{name}"))?;
@@ -118,12 +95,54 @@ pub(super) fn blocks_of(
     for block in holes::orphans(&names) {
         holes::forget(&*drive.disk, block)?;
     }
-    let ids: Vec<BlockId> = names.iter().filter_map(|name| block_of(name)).collect();
+    let (mut found, mut unlisted) = (Vec::new(), Vec::new());
+    let entries = drive.sealed.lock().load();
+    let entries = entries.or_else(|error| match is_broken(&error) || is_scarce(&error) {
+        true => Err(error),
+        false => Ok(Default::default()),
+    })?;
+    for id in names.iter().filter_map(|name| block_of(name)) {
+        match entries.get(&id) {
+            Some(entry) if !holes::is_begun(id, &names) => found.push(listed(drive, id, *entry)),
+            _ => unlisted.push(id),
+        }
+    }
+    // An entry without a file would describe a later block of that id.
+    let has_strays = entries.len() > found.len();
+    found.extend(examine_all(drive, &unlisted, &names, filesystem)?);
+    // Make file creations and removals durable before reporting them.
+    drive.disk.sync_folder(BLOCKS)?;
+    let sealed = || {
+        found
+            .iter()
+            .filter_map(|block| Some((block.id, block.state.lock().entry()?)))
+    };
+    if (has_strays || sealed().count() != entries.len()) && drive.failed().is_none() {
+        drive.sealed.lock().rewrite(sealed())?;
+    }
+    Ok(found)
+}
+
+/// A sealed block as its entry describes it.
+fn listed(drive: &Arc<Drive>, id: BlockId, entry: Entry) -> Block {
+    let block = Block::sealed(id, Arc::clone(drive), entry.length);
+    block.found(entry.length, entry.file_bytes.into(), false);
+    block.state.lock().listed = Some(entry.punched);
+    block
+}
+
+/// Recovers blocks from their files, on several threads.
+fn examine_all(
+    drive: &Arc<Drive>,
+    ids: &[BlockId],
+    names: &BTreeSet<String>,
+    filesystem: Option<FilesystemId>,
+) -> io::Result<Vec<Block>> {
     let next = AtomicUsize::new(0);
     let look = || {
         let mut found = Vec::new();
         while let Some(id) = ids.get(next.fetch_add(1, Ordering::Relaxed)) {
-            found.extend(open_block(drive, *id, &names, filesystem)?);
+            found.extend(open_block(drive, *id, names, filesystem)?);
         }
         Ok(found)
     };
@@ -141,10 +160,7 @@ pub(super) fn blocks_of(
     let found = found
         .map_err(|_: Box<dyn std::any::Any + Send>| io::Error::other("the block scan panicked"))?;
     let found: io::Result<Vec<Vec<Block>>> = found.into_iter().collect();
-    let found = found?;
-    // Make file creations and removals durable before reporting them.
-    drive.disk.sync_folder(BLOCKS)?;
-    Ok(found.into_iter().flatten().collect())
+    Ok(found?.into_iter().flatten().collect())
 }
 
 /// Recovers a block from its file; returns `None` if it has neither header nor pieces. An error

@@ -113,9 +113,8 @@ pub(crate) fn scan(
 pub(super) struct Walk<'a>(Scan<'a>);
 
 impl<'a> Walk<'a> {
-    /// Starts at the first piece, after evicting the file up to `end` from the page cache.
+    /// Reads nothing beyond the file offset `end`.
     pub(super) fn new(file: &'a dyn DiskFile, block: BlockId, end: u64) -> Walk<'a> {
-        file.forget_cached(0, end);
         Walk(Scan {
             window: Window::new(file, end),
             block,
@@ -125,20 +124,16 @@ impl<'a> Walk<'a> {
         })
     }
 
-    /// Skips the next piece without reading it.
-    pub(super) fn pass(&mut self, len: u32) {
-        self.0.index.push(len);
-    }
-
-    /// Returns the next piece, of `len` bytes, if it is present and intact.
-    pub(super) fn next(&mut self, len: u32) -> io::Result<Option<Piece>> {
-        let at = self.0.index.position_end();
-        let start = self.0.index.length();
-        self.0.index.push(len);
-        let found = self.0.piece_at(at)?;
+    /// Returns the piece of this number and payload range, if it is present and intact.
+    pub(super) fn piece(
+        &mut self,
+        number: usize,
+        (start, end): (u32, u32),
+    ) -> io::Result<Option<Piece>> {
+        let found = self.0.piece_at(position(start, number))?;
         Ok(found.and_then(|(header, whole)| {
             let piece = header.piece;
-            let right = whole && piece.block_offset == start && piece.len == len;
+            let right = whole && piece.block_offset == start && piece.len == end - start;
             right.then_some(piece)
         }))
     }

@@ -6,6 +6,7 @@ use super::{
     drive::{BLOCKS, Drive, is_full},
     holes,
     opened::Opened,
+    speed,
     write::answer_with,
 };
 use crate::format::{Trailer, encode_index};
@@ -23,8 +24,8 @@ struct SealPlan {
     file: Arc<dyn DiskFile>,
     index: Index,
     named: bool,
-    /// Whether all pieces are already synced.
-    synced: bool,
+    /// The payload bytes that are not synced yet.
+    unsynced: u32,
 }
 
 impl Store {
@@ -50,6 +51,11 @@ impl Store {
     ) -> Result<ReplicaState, BlockError> {
         self.bar_creation(id);
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
+        match self.confirm(&block).await {
+            // The replica's state shows the damage.
+            Ok(()) | Err(BlockError::Damaged { .. }) => {}
+            Err(error) => return Err(error),
+        }
         let ended = self.end(&block, length).await;
         // A disk failure in the meantime voids the result.
         block.in_service()?;
@@ -97,6 +103,7 @@ impl Store {
                             index,
                         }),
                     );
+                    self.list(block);
                 }
                 Ok(())
             }
@@ -240,11 +247,12 @@ impl Block {
             file,
             index,
             named: tail.named,
-            synced: state.synced >= length,
+            unsynced: length.saturating_sub(state.synced),
         }))
     }
 
     fn become_sealed(&self, length: u32, file_bytes: u64) {
+        self.drive.load.note_stream(self.id, false);
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.file_bytes, file_bytes);
         self.drive.recount(before, file_bytes);
@@ -313,8 +321,10 @@ fn fail_after_sync(block: &Block, error: &io::Error) {
 /// Truncates the file after its last piece, writes the footer and syncs. Returns the file's length.
 fn write_footer(block: &Block, seal_plan: &SealPlan) -> io::Result<u64> {
     let SealPlan { file, index, .. } = seal_plan;
-    let sync = || {
-        file.sync()
+    let sync = |units| {
+        block
+            .drive
+            .timed(units, || file.sync())
             .inspect_err(|error| fail_after_sync(block, error))
     };
     let at = index.position_end();
@@ -322,10 +332,10 @@ fn write_footer(block: &Block, seal_plan: &SealPlan) -> io::Result<u64> {
     if longer {
         file.set_len(at)?;
     }
-    if longer || !seal_plan.synced {
+    if longer || seal_plan.unsynced > 0 {
         // Sync first: the footer asserts that all preceding data is intact and that nothing
         // follows.
-        sync()?;
+        sync(speed::units(seal_plan.unsynced))?;
     }
     let starts = encode_index(index.starts());
     let trailer = Trailer {
@@ -338,6 +348,6 @@ fn write_footer(block: &Block, seal_plan: &SealPlan) -> io::Result<u64> {
     let end = at + (starts.len() + trailer.len()) as u64;
     // Release the space preallocated beyond the end.
     file.set_len(end)?;
-    sync()?;
+    sync(1)?;
     Ok(end)
 }

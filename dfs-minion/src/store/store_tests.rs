@@ -1,6 +1,7 @@
 //! Tests the store against an oracle, with random operations, crashes, disk faults and corruption.
 
 use super::{
+    Depth, Work,
     block::file_name,
     catalog::Store,
     world::{Expected, SESSION, World, content, open_store, pieces_of},
@@ -218,7 +219,10 @@ fn an_acknowledged_seal_is_durable_despite_memory_exhaustion() {
                 Err(other) => panic!("call {call}: {first:?}, then {other:?}"),
             }
             let store = open_store(&world.disk.crashed(Crash::PowerAtWorst));
-            let looked = store.look(block, true).await.expect("there");
+            let looked = store
+                .look(block, Depth::Paced(Work::Scrub))
+                .await
+                .expect("there");
             let replica = looked.replica;
             let found = (replica.length, replica.sealed, replica.damaged);
             assert_eq!(found, (length, true, false), "call {call}: {first:?}");
@@ -240,12 +244,16 @@ fn memory_exhaustion_does_not_mark_a_replica_damaged() {
         let read = world.read(block, 0, length).await;
         assert!(matches!(read, Err(BlockError::Unavailable(_))), "{read:?}");
         world.disk.fail_after(1, Fault::Scarce);
-        let looked = world.store.look(block, true).await;
+        let looked = world.store.look(block, Depth::Paced(Work::Scrub)).await;
         assert!(
             matches!(looked, Err(BlockError::Unavailable(_))),
             "{looked:?}"
         );
-        let looked = world.store.look(block, true).await.expect("there");
+        let looked = world
+            .store
+            .look(block, Depth::Paced(Work::Scrub))
+            .await
+            .expect("there");
         assert!(!looked.replica.damaged);
         world.read(block, 0, length).await.expect("whole");
     });
@@ -273,15 +281,27 @@ fn verification_detects_corrupt_truncated_and_missing_files() {
                     world.store.seal(block, length).await.expect("sealed");
                 }
                 for read in [false, true] {
-                    let looked = world.store.look(block, read).await.expect("there");
+                    let looked = world
+                        .store
+                        .look(block, if read { Depth::Bytes } else { Depth::Outline })
+                        .await
+                        .expect("there");
                     assert!(!looked.replica.damaged && looked.payload.is_some() == read);
                     let sum = Crc32c::of(&content(block, 0, length));
                     assert!(looked.payload.is_none_or(|found| found == sum));
                 }
                 damage(&world, &file_name(block));
-                let quick = world.store.look(block, false).await.expect("known");
+                let quick = world
+                    .store
+                    .look(block, Depth::Outline)
+                    .await
+                    .expect("known");
                 assert_eq!(quick.replica.damaged, quick_finds_it, "sealed: {sealed}");
-                let looked = world.store.look(block, true).await.expect("known");
+                let looked = world
+                    .store
+                    .look(block, Depth::Paced(Work::Scrub))
+                    .await
+                    .expect("known");
                 assert!(looked.replica.damaged && looked.payload.is_none());
                 assert_eq!(world.store.take_changed(10), [block]);
                 assert!(world.store.drives()[0].failed().is_none());
@@ -299,7 +319,7 @@ fn verification_during_writes_reports_no_damage() {
         let looking = tokio::spawn(async move {
             let mut looks = 0;
             loop {
-                match store.look(block, true).await {
+                match store.look(block, Depth::Paced(Work::Scrub)).await {
                     Ok(looked) => assert!(!looked.replica.damaged, "{looked:?}"),
                     Err(BlockError::NotHere(_)) => return looks,
                     Err(error) => panic!("{error}"),

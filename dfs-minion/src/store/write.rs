@@ -9,6 +9,7 @@ use super::{
     block::{Answer, Block, Pending, Phase, Reach, State, SyncWaiter, Write},
     burst::BURST_BYTES_MAX,
     drive::{BLOCKS, is_full},
+    speed,
 };
 use crate::format::{BlockHeader, PIECE_HEADER_BYTES, PIECES_MAX, PieceHeader};
 use bytes::Bytes;
@@ -204,7 +205,7 @@ impl Block {
             };
             let written = self.in_service().map_err(Failure::Rejected);
             let written =
-                written.and_then(|()| self.drive.timed(|| self.write_batch(&batch, header)));
+                written.and_then(|()| self.drive.timed(0, || self.write_batch(&batch, header)));
             let synced_next = match written {
                 Ok(file) => self.batch_written(batch, file),
                 Err(failure) => {
@@ -427,13 +428,16 @@ impl Block {
     fn sync_waiting(&self) {
         while let Some(group) = self.next_sync() {
             let began = Instant::now();
-            let synced = self.drive.timed(|| group.file.sync()).and_then(|()| {
-                if group.named {
-                    Ok(())
-                } else {
-                    self.drive.disk.sync_folder(BLOCKS)
-                }
-            });
+            let synced = self
+                .drive
+                .timed(speed::units(group.bytes), || group.file.sync())
+                .and_then(|()| {
+                    if group.named {
+                        Ok(())
+                    } else {
+                        self.drive.disk.sync_folder(BLOCKS)
+                    }
+                });
             if let Err(error) = &synced {
                 self.drive.fail(&format!("a sync failed: {error}"));
                 return self.sync_failed();

@@ -85,6 +85,10 @@ impl Control for Master {
         Err(FsError::UnknownMinion(minion))
     }
 
+    async fn observe(self, _: Context, _: dfs_proto::minion::Observation) -> Result<(), FsError> {
+        Ok(())
+    }
+
     async fn describe(self, _: Context, _: Description) -> Result<(), FsError> {
         Ok(())
     }

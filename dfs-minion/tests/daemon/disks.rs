@@ -1,9 +1,12 @@
 //! Tests a minion with two disks, one of which is removed, swapped or reattached.
 
 use crate::common::{Known, Master, TIMEOUT, append_of, connect, content, send};
-use dfs_host::clock::SystemClock;
+use dfs_host::{
+    clock::SystemClock,
+    disk::{self, Disk, SimulatedDisk},
+};
 use dfs_minion::{
-    daemon::{Running, start},
+    daemon::{DataDisk, Running, start, start_on_disks},
     settings::Settings,
 };
 use dfs_proto::{
@@ -298,4 +301,60 @@ async fn a_minion_starts_without_a_missing_disk_and_stores_nothing_in_its_place(
     for block in &gone {
         assert_eq!(read(&client, *block).await, Ok(()));
     }
+}
+
+#[tokio::test]
+async fn a_full_fast_disk_passes_its_oldest_blocks_to_a_slow_one() {
+    let bench = Bench::new("classes").await;
+    let (ssd, hard) = (
+        SimulatedDisk::new(1, 1 << 30),
+        SimulatedDisk::new(2, 9 << 30),
+    );
+    disk::replace(&*hard, "class", "class.new", &[b"slow"]).expect("has space");
+    let mut settings = Settings::local(Vec::new(), vec![bench.address.clone()]);
+    // The reserve counts as used, so the fast disk is 200 kB below three quarters.
+    (settings.listen, settings.reserve) = ("memory:classes".into(), Some((768 << 20) - 200_000));
+    let disks = [("ssd", &ssd), ("hard", &hard)].map(|(path, disk)| DataDisk {
+        path: path.into(),
+        disk: disk.clone(),
+    });
+    let running = start_on_disks(
+        settings,
+        disks.into(),
+        Arc::new(SystemClock),
+        1,
+        bench.all.clone(),
+    );
+    let client = connect(&running.await.expect("starts").addresses[0]).await;
+    let blocks = |known: &Known| {
+        Some(Vec::from_iter(
+            known
+                .heartbeats
+                .get(&MINION)?
+                .disks
+                .iter()
+                .map(|disk| disk.blocks),
+        ))
+    };
+    bench
+        .master
+        .until("a heartbeat", |known| blocks(known).is_some())
+        .await;
+    for block in [1, 2].map(BlockId) {
+        write(&client, block).await.expect("written");
+    }
+    assert_eq!(hard.list("blocks").expect("a folder"), [""; 0]);
+    bench
+        .master
+        .order(MINION, 1, BlockId(1), Task::Seal { length: BYTES })
+        .await;
+    let has_moved = |_: &Known| ssd.list("blocks").expect("a folder") == ["0000000000000002"];
+    bench
+        .master
+        .until("the move of the sealed block", has_moved)
+        .await;
+    for block in [1, 2].map(BlockId) {
+        read(&client, block).await.expect("is served");
+    }
+    bench.all.cancel();
 }

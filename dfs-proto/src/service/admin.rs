@@ -287,4 +287,7 @@ pub trait Admin {
         below: Vec<Name>,
         token: u64,
     ) -> Result<Erasing, FsError>;
+
+    /// The notes on disks, each with its minion and path. Since revision 11.
+    async fn disk_notes() -> Result<Vec<(MinionId, String, crate::minion::DiskNote)>, FsError>;
 }

@@ -5,7 +5,9 @@ use crate::{
     error::FsError,
     id::{BlockId, MinionId},
     log::{StandbyReply, StandbyRequest},
-    minion::{Description, Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
+    minion::{
+        Description, Heartbeat, HeartbeatAnswer, Observation, Registered, Registration, Report,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -43,4 +45,7 @@ pub trait Control {
 
     /// Precedes the end of an order about a stripe.
     async fn stripe_news(minion: MinionId, news: StripeNews) -> Result<(), FsError>;
+
+    /// Follows each registration, each change of a disk's note, and reads. Needs revision 11.
+    async fn observe(observation: Observation) -> Result<(), FsError>;
 }

@@ -9,6 +9,7 @@ use crate::{
     payload::{Gathered, Payload},
 };
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// A request to append to a block.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,6 +53,17 @@ pub struct BlockBytes {
     pub pieces: Vec<Piece>,
     /// The pieces' bytes, concatenated.
     pub bytes: Gathered,
+}
+
+/// The reply to a background read.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BackgroundBytes {
+    /// The pieces.
+    pub read: BlockBytes,
+    /// The time that the source took. The rest of the call's duration was the network's.
+    pub took: Duration,
+    /// Whether programs use the source, and so need a share of its link.
+    pub is_busy: bool,
 }
 
 /// The punched ranges of a sealed block on one minion.
@@ -137,8 +149,8 @@ pub trait Minion {
     /// Returns the punched ranges of a sealed block, for a minion that copies it.
     async fn given_up(capability: Capability, block: BlockId) -> Result<GivenUp, BlockError>;
 
-    /// Verifies a replica from its file, bypassing memory. The call queues for the background I/O
-    /// budget, so it needs a deadline of minutes.
+    /// Verifies a replica from its file, bypassing memory. The call queues with other background
+    /// work, so it needs a deadline of minutes.
     async fn look(capability: Capability, block: BlockId, look: Look)
     -> Result<Looked, BlockError>;
 
@@ -186,4 +198,12 @@ pub trait Minion {
         capability: Capability,
         block: BlockId,
     ) -> Result<Vec<(u32, MinionId)>, BlockError>;
+
+    /// Like `read`, within the share of the disk that background work has. Needs revision 11.
+    async fn read_in_background(
+        capability: Capability,
+        block: BlockId,
+        start: u32,
+        end: u32,
+    ) -> Result<BackgroundBytes, BlockError>;
 }

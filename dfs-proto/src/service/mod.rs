@@ -60,8 +60,8 @@ pub use machines::{
 };
 pub use master::{Master, MasterClient, MasterRequest, MasterResponse};
 pub use minion::{
-    Append, Appended, BlockBytes, DiskChange, DiskRefusal, GivenUp, HELD_PER_ANSWER_MAX, Look,
-    Looked, RANGES_MAX,
+    Append, Appended, BackgroundBytes, BlockBytes, DiskChange, DiskRefusal, GivenUp,
+    HELD_PER_ANSWER_MAX, Look, Looked, RANGES_MAX,
 };
 pub use minion::{Minion, MinionClient, MinionRequest, MinionResponse};
 pub use offsite::{

@@ -76,8 +76,8 @@ pub struct RepairProgress {
     pub failures: u64,
     /// Bytes copied per second over the last minute.
     pub bytes_per_s: u64,
-    /// Estimated time for all pending copies and moves at this rate; `None` while nothing is being
-    /// copied.
+    /// Estimated time at this rate for the missing copies, or for the moves if none is missing; `None`
+    /// while nothing is being copied.
     pub left_ms: Option<u64>,
 }
 

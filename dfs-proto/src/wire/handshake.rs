@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
-const REVISION: u8 = 10;
+const REVISION: u8 = 11;
 /// The first revision with the services and calls for several masters.
 pub const GROUP_REVISION: u8 = 2;
 /// The first revision with acquisitions.
@@ -43,6 +43,8 @@ pub const COLD_REVISION: u8 = 8;
 pub const LOST_LOCKS_REVISION: u8 = 9;
 /// The first revision in which the master compares and measures trees.
 pub const SIZE_REVISION: u8 = 10;
+/// The first revision with background reads, and with notes on single disks.
+pub const DISKS_REVISION: u8 = 11;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

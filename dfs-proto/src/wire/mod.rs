@@ -36,9 +36,9 @@ pub use deadline::{time_left, unless_silent, within};
 pub use dial::{Dialed, dial, dial_as, dial_to_join, notices, relay};
 pub use dial_error::DialError;
 pub use handshake::{
-    ACQUIRE_REVISION, COLD_REVISION, GROUP_REVISION, Greeting, LATE_REVISION, LOST_LOCKS_REVISION,
-    MACHINES_REVISION, PAST_REVISION, PROTOCOL_VERSION, RELAY_REVISION, SHARING_REVISION,
-    SIZE_REVISION, ServiceKind, UPKEEP_REVISION, Welcome,
+    ACQUIRE_REVISION, COLD_REVISION, DISKS_REVISION, GROUP_REVISION, Greeting, LATE_REVISION,
+    LOST_LOCKS_REVISION, MACHINES_REVISION, PAST_REVISION, PROTOCOL_VERSION, RELAY_REVISION,
+    SHARING_REVISION, SIZE_REVISION, ServiceKind, UPKEEP_REVISION, Welcome,
 };
 pub use keyring::Keyring;
 pub use peers::{

@@ -62,14 +62,21 @@ fn check_new(minion: &Part, dir: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Gives the directory to the minion's user, and marks a new one as a disk.
-fn prepare(minion: &Part, dir: &Path) -> Result<(), Failure> {
+/// Gives the directory to the minion's user, and marks a new one as a disk. The minion follows the
+/// file with the class while it runs.
+fn prepare(minion: &Part, dir: &Path, class: Option<&str>) -> Result<(), Failure> {
     disks::adopt(dir, minion.owner())?;
     if Disk::at(dir).is_none() && !dir.join("accepted").exists() {
         let (user, group) = minion.owner().unzip();
         let accepted =
             File::create_new(dir.join("accepted")).and_then(|file| fchown(file, user, group));
         accepted.map_err(machine(format!("write in {}", dir.display())))?;
+    }
+    if let Some(class) = class {
+        let (user, group) = minion.owner().unzip();
+        let own = |file: &File| fchown(file, user, group);
+        let written = dfs_trust::replace_file(&dir.join("class"), &format!("{class}\n"), own);
+        written.map_err(machine(format!("write in {}", dir.display())))?;
     }
     if statfs(dir).is_ok_and(|it| it.filesystem_type() == TMPFS_MAGIC) {
         eprintln!("dfs: it is in memory (tmpfs), and loses its blocks at each reboot");
@@ -91,12 +98,13 @@ fn prepare(minion: &Part, dir: &Path) -> Result<(), Failure> {
 pub(super) async fn add(
     local: &mut Local<'_>,
     dir: &Path,
+    class: Option<&str>,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     check_new(&local.part, dir)?;
     let before = local.look(dir).await?;
     let is_replaced = Disk::at(dir).is_none() && before.disk.is_some();
-    prepare(&local.part, dir)?;
+    prepare(&local.part, dir, class)?;
     let mut folders = local.part.data.clone();
     if !folders.iter().any(|known| known == dir) {
         folders.push(dir.to_owned());

@@ -11,12 +11,18 @@ use std::io::Write;
 pub(crate) async fn run(args: &Disk, out: &mut dyn Write) -> Result<(), Failure> {
     match args {
         Disk::List(args) => list(args, out).await,
-        Disk::Add(args::DiskAdd { disk, replace }) => {
+        Disk::Add(args::DiskAdd {
+            disk,
+            replace,
+            fast,
+            slow,
+        }) => {
             let (mut local, dir) = Local::with(disk)?;
             let old = replace.as_ref().map(|old| local.resolve(old)).transpose()?;
             let old = old.filter(|old| *old != dir);
             old.iter().try_for_each(|old| local.require(old))?;
-            add(&mut local, &dir, out).await?;
+            let class = fast.then_some("fast").or(slow.then_some("slow"));
+            add(&mut local, &dir, class, out).await?;
             let Some(old) = old.filter(|old| local.part.data.contains(old)) else {
                 return Ok(());
             };

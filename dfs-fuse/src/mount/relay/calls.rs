@@ -15,7 +15,7 @@ use dfs_proto::{
         Subject, UndoAnswer, UndoRequest, User,
     },
     view::{Cookie, Listing},
-    wire::{GROUP_REVISION, Revised},
+    wire::{DISKS_REVISION, GROUP_REVISION, Revised},
 };
 use dfs_proto::{
     service::{Condition, DiffPage, DiffRequest, Erased, Erasing, Fleet, UsagePart, UsageRequest},
@@ -105,6 +105,10 @@ impl Calls {
                     revision: SIZE_REVISION..,
                 }) => relayed(client.masters_behind(context).await),
                 _ => Ok(Vec::new()),
+            }),
+            Call::DiskNotes {} => To::DiskNotes(match self.require(DISKS_REVISION) {
+                Ok(master) => relayed(master.disk_notes(context).await),
+                Err(_) => Ok(Vec::new()),
             }),
             Call::Condition { .. } => To::Condition(self.condition(context).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),

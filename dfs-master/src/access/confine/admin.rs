@@ -35,6 +35,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::Snapshots {}
         | Call::Masters {}
         | Call::MastersBehind {}
+        | Call::DiskNotes {}
         | Call::Fleet {}
         | Call::Condition { .. } => Ok(()),
         // The request names no inode, and its path begins at the client's root.

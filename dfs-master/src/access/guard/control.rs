@@ -108,6 +108,7 @@ impl Guard {
             ControlRequest::Report { report } => report.minion,
             ControlRequest::Keep { keep } => keep.minion,
             ControlRequest::Describe { description } => description.minion,
+            ControlRequest::Observe { observation } => observation.minion,
             ControlRequest::Stripe { minion, .. } | ControlRequest::StripeNews { minion, .. } => {
                 *minion
             }

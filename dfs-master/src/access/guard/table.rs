@@ -84,7 +84,7 @@ permit! { MasterRequest, MasterResponse,
 }
 
 permit! { ControlRequest, ControlResponse,
-    [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe, Stripe, StripeNews],
+    [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe, Stripe, StripeNews, Observe],
 }
 
 permit! { AdminRequest, AdminResponse,
@@ -95,7 +95,7 @@ permit! { AdminRequest, AdminResponse,
     ],
     [OPEN, ADMIN, CLIENT] => [SnapshotSpace, Evictions, Exclusions, Masters, MastersBehind],
     [OPEN, ADMIN] => [SnapshotDirectories, SetSnapshotFloor, SetExclusion, Lead, RemoveMaster],
-    [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances],
+    [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances, DiskNotes],
     [OPEN, ADMIN, MINION] => [Leave, LastCopies],
     [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
     [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],

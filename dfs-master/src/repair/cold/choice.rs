@@ -3,6 +3,7 @@
 use super::{
     placement_inputs::PlacementInputs,
     plan::Step,
+    room::{self, Claim},
     state::{Census, Reason},
 };
 use crate::paged;
@@ -32,18 +33,20 @@ const HOUR: Duration = Duration::from_secs(3600);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The fills in thousandths above which `auto` takes blocks of a week, and of an hour.
 pub(super) const FILLS: [u64; 2] = [500, 750];
-/// No form grows above this fill: neither a stripe to a narrower one, nor back to copies.
-pub(super) const GROWTH_FILL_MAX: u64 = 850;
-/// The bytes that such a copy leaves free on its minion, for programs.
-const GROWTH_MARGIN: u64 = 128 << 20;
 /// The kind and subject of the event log's fact that the default is about to begin.
 pub(crate) const NOTICE: (&str, &str) = ("note", "cold");
-/// A missing minion counts as lost after this many repair delays, which are 15 minutes by default.
-const NARROWING_DELAYS: u32 = 15;
+/// A missing minion counts as lost after this many repair delays, which are a day by default.
+const NARROWING_DELAYS: u32 = 1440;
+/// While writes wait for space, new stripes do without it after this many.
+const SHORTAGE_DELAYS: u32 = 15;
+/// A stripe is rewritten once its bytes, divided by this, are dead.
+const DEAD_DIVISOR: u64 = 16;
 /// New minions count as lasting after this time, or after a shorter age.
 const WIDENING_DELAY: Duration = Duration::from_secs(24 * 3600);
 /// The shortest block that is worth a conversion, and the shortest if the administrator wants it at once.
 const BLOCK_BYTES_MIN: [u64; 2] = [1 << 20, 4 << 10];
+/// On full disks, a block is encoded if it would fit at this ratio of compression.
+const HOPED_COMPRESSION: u64 = 4;
 /// The rows of the directories with a rule that one tick reads.
 const WALKED_ROWS: usize = 8192;
 /// The time for which one tick's scan waits for the disk. The next tick continues it.
@@ -55,8 +58,8 @@ pub(super) enum Wish {
     Stay,
     Code(Reason, StripeShape),
     Copies,
-    /// A narrower stripe, for which the disks are too full.
-    Cramped,
+    /// A narrower stripe, for which the disks are too full. Says whether a shard is missing meanwhile.
+    Cramped(bool),
 }
 
 impl PlacementInputs<'_> {
@@ -100,25 +103,52 @@ impl PlacementInputs<'_> {
 
     /// Whether the minion has space to spare for a copy of a coded block.
     pub(crate) fn spares_room(&self, minion: MinionId, form: &Form) -> bool {
-        let room = u64::from(form.row.sealed().unwrap_or(0)) + GROWTH_MARGIN;
         let one = self.for_copies.0.iter().find(|one| one.minion == minion);
         !self.is_short
-            && one.is_some_and(|one| one.may_take(room) && u64::from(one.fill) <= GROWTH_FILL_MAX)
+            && one.is_some_and(|one| room::spares(one, form.row.sealed().unwrap_or(0).into()))
     }
 
-    /// Whether a silent minion has been so for long enough that stripes do without it.
-    pub(super) fn accepts_losses(&self) -> bool {
-        self.calm >= self.for_copies.1.patience * NARROWING_DELAYS
+    /// Whether a silence has lasted so many repair delays, or the set of live minions has.
+    fn has_lasted(&self, silence: Duration, delays: u32) -> bool {
+        silence.max(self.calm) >= self.for_copies.1.patience.saturating_mul(delays)
     }
 
     /// A staying minion that may return soon, so that a new stripe would be needlessly narrow.
     pub(super) fn awaited(&self) -> Option<&str> {
+        let is_awaited = |one: &&RepairMinion| match one.liveness {
+            Liveness::Alive => false,
+            Liveness::Suspect => true,
+            Liveness::Dead if self.is_short => !self.has_lasted(one.silence, SHORTAGE_DELAYS),
+            Liveness::Dead => one.is_away || !self.has_lasted(one.silence, NARROWING_DELAYS),
+        };
         let mut staying = self.minions.iter().filter(|one| !one.leaves);
-        let one = staying.find(|one| {
-            one.liveness == Liveness::Suspect
-                || one.liveness == Liveness::Dead && !self.accepts_losses()
-        });
-        one.map(|one| one.host.as_str())
+        staying.find(is_awaited).map(|one| one.host.as_str())
+    }
+
+    /// The space that a new form of the block needs and frees.
+    pub(super) fn claim(&self, form: &Form) -> Result<Claim, FsError> {
+        let kept = self.kept_bytes(form)?;
+        let (bytes, present) = match &form.stripe {
+            Some(stripe @ StripeRow { outline, .. }) => {
+                let each = u64::from(outline.shard_bytes);
+                let bytes =
+                    each * u64::from(outline.shape.data) * kept / outline.kept_bytes().max(1);
+                (
+                    (bytes, bytes),
+                    (stripe.whole().map(|one| one.minion).collect(), each),
+                )
+            }
+            None => {
+                let holders = form.row.counting().map(|(minion, _)| *minion).collect();
+                ((kept / HOPED_COMPRESSION, kept), (holders, kept))
+            }
+        };
+        let known = self.repair.cold.lock().sizes.get(&form.block).copied();
+        Ok(Claim {
+            bytes: known.map_or(bytes, |known| (known, known)),
+            present,
+            coming: 0,
+        })
     }
 
     /// The block's rule, if it is known. A walk misses the blocks that are younger than itself.
@@ -144,23 +174,44 @@ impl PlacementInputs<'_> {
         Ok(form.row.sealed().unwrap_or(0).saturating_sub(dead).into())
     }
 
+    /// The reason to replace a stripe, if there is one.
+    fn flaw(&self, form: &Form, stripe: &StripeRow) -> Result<Option<Reason>, FsError> {
+        let health = self.health(stripe);
+        Ok(match health.step(self.tolerance(&form.row)) {
+            // A short outage must not rewrite everything twice.
+            Step::Narrow
+                if health.has_parity() && !self.has_lasted(health.silence(), NARROWING_DELAYS) =>
+            {
+                None
+            }
+            Step::Narrow | Step::Recode => Some(Reason::Needed),
+            Step::Nothing if self.is_complete(form) => self.improvement(form, stripe)?,
+            _ => None,
+        })
+    }
+
     pub(super) fn wish(&self, form: &Form) -> Result<Wish, FsError> {
         let reason = match (&form.stripe, self.rule(form.block)) {
             (Some(_), Some(ColdRule::Never)) => return Ok(Wish::Copies),
-            (Some(stripe), _) => match self.health(stripe).step(self.tolerance(&form.row)) {
-                Step::Narrow if !self.accepts_losses() => None,
-                Step::Narrow if self.fill > GROWTH_FILL_MAX => return Ok(Wish::Cramped),
-                Step::Narrow | Step::Recode => Some(Reason::Needed),
-                Step::Nothing if self.is_complete(form) => self.improvement(form, stripe)?,
-                _ => None,
-            },
+            (Some(stripe), _) => self.flaw(form, stripe)?,
             (None, Some(rule)) => self.is_cold(form, rule)?.then_some(Reason::Cold),
             (None, None) => None,
         };
         let copies = self.copies(&form.row);
-        let (Some(reason), Some(shape)) = (reason, reason.and_then(|_| self.shape(copies).1))
-        else {
+        let Some(reason) = reason.filter(|_| self.shape(copies).1.is_some()) else {
             return Ok(Wish::Stay);
+        };
+        let claim = self.claim(form)?;
+        let shape = match (self.fitting(copies, &claim), reason, &form.stripe) {
+            (None, Reason::Needed, Some(stripe)) if self.repair.reader.is_used(form.block)? => {
+                return Ok(Wish::Cramped(self.health(stripe).lacks_shard()));
+            }
+            (Some(shape), Reason::Dead, _) if !claim.saves(shape) => return Ok(Wish::Stay),
+            (Some(shape), Reason::Wider, Some(stripe)) if !self.is_better(shape, stripe) => {
+                return Ok(Wish::Stay);
+            }
+            (Some(shape), ..) => shape,
+            (None, ..) => return Ok(Wish::Stay),
         };
         let declined = self
             .repair
@@ -174,7 +225,7 @@ impl PlacementInputs<'_> {
             ) {
                 _ if !self.repair.reader.is_used(form.block)? => Wish::Stay,
                 (false, _) => Wish::Code(reason, shape),
-                (true, Reason::Needed) => Wish::Copies,
+                (true, Reason::Needed | Reason::Dead) => Wish::Copies,
                 (true, _) => Wish::Stay,
             },
         )
@@ -192,17 +243,27 @@ impl PlacementInputs<'_> {
         {
             return Ok(false);
         }
-        let changed = cold::changed_at(&self.repair.reader.view_tables(), form.block)?;
-        Ok(changed.is_some_and(|at| age.is_zero() || at.after(age) <= self.repair.proposer.now()))
+        let (now, read) = (
+            self.repair.proposer.now(),
+            self.repair.cold.lock().read.get(&form.block).copied(),
+        );
+        let Some((changed, accessed)) =
+            cold::used_at(&self.repair.reader.view_tables(), form.block, now)?
+        else {
+            return Ok(false);
+        };
+        // The access times outlast this leader, but lag by up to a day.
+        let is_read = read.is_some_and(|at| self.repair.now() < at.saturating_add(age))
+            || now < accessed.after(age);
+        Ok(age.is_zero() || changed.after(age) <= now && (self.is_short || !is_read))
     }
 
     /// A reason to replace a complete stripe: dead bytes, more parity, or a tenth less space.
     fn improvement(&self, form: &Form, stripe: &StripeRow) -> Result<Option<Reason>, FsError> {
-        let (had, now) = (stripe.outline.kept_bytes(), stripe.outline.shape);
+        let had = stripe.outline.kept_bytes();
         let dead = had.saturating_sub(self.kept_bytes(form)?);
-        if dead > 0 && dead >= had / if self.is_short { 16 } else { 4 } && self.awaited().is_none()
-        {
-            return Ok(Some(Reason::Needed));
+        if dead > 0 && dead >= had / DEAD_DIVISOR && self.awaited().is_none() {
+            return Ok(Some(Reason::Dead));
         }
         let delay = match self.settings.after {
             ColdAfter::Age(age) => age.min(WIDENING_DELAY),
@@ -210,16 +271,18 @@ impl PlacementInputs<'_> {
         };
         let may_widen =
             self.calm >= delay || self.is_short || self.rule(form.block) == Some(ColdRule::Now);
-        let is_better = |new: StripeShape| {
-            let cost = |one: StripeShape, other: StripeShape| {
-                u32::from(one.shards()) * u32::from(other.data)
-            };
-            new.parity > now.parity && !self.is_short || cost(new, now) * 10 <= cost(now, new) * 9
-        };
+        let widest = self.shape(self.copies(&form.row)).1;
         Ok(
-            (may_widen && self.shape(self.copies(&form.row)).1.is_some_and(is_better))
+            (may_widen && widest.is_some_and(|new| self.is_better(new, stripe)))
                 .then_some(Reason::Wider),
         )
+    }
+
+    fn is_better(&self, new: StripeShape, stripe: &StripeRow) -> bool {
+        let cost =
+            |one: StripeShape, other: StripeShape| u32::from(one.shards()) * u32::from(other.data);
+        let now = stripe.outline.shape;
+        new.parity > now.parity && !self.is_short || cost(new, now) * 10 <= cost(now, new) * 9
     }
 }
 
@@ -259,10 +322,10 @@ impl Choice {
             let cached = paged::if_cached(|| inputs.wish(form));
             let is_cached = cached.is_some();
             if !is_cached {
-                let block = form.block;
+                let (block, now) = (form.block, repair.proposer.now());
                 paged::preload(&repair.reader, move |reader| {
                     reader.view_tables().has::<HolesRow>(block)?;
-                    Ok(cold::changed_at(&reader.view_tables(), block)?)
+                    Ok(cold::used_at(&reader.view_tables(), block, now)?)
                 })
                 .await;
             }
@@ -324,7 +387,14 @@ impl Choice {
         if wish != Wish::Stay {
             census.due_bytes += inputs.kept_bytes(form)?;
         }
-        census.cramped += u64::from(wish == Wish::Cramped);
+        census.cramped += u64::from(wish == Wish::Cramped(true));
+        census.lacks_room_to_leave |= wish == Wish::Cramped(false);
+        inputs
+            .repair
+            .replicas
+            .survey
+            .lock()
+            .touch((wish == Wish::Copies).then_some(form.block));
         let can_copy = |one: &RepairMinion| {
             inputs.spares_room(one.minion, form)
                 && form.row.counting().all(|(of, _)| *of != one.minion)

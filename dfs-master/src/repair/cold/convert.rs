@@ -5,6 +5,7 @@
 use super::{
     choice::{FILLS, Wish},
     placement_inputs::PlacementInputs,
+    room::Claim,
     state::{Conversion, Reason, Stage},
 };
 use crate::repair::state::Repair;
@@ -26,8 +27,6 @@ use dfs_proto::{
 
 /// The most queued blocks that one tick examines.
 const EXAMINED_MAX: usize = 64;
-/// The bytes that shards leave free on a minion, for the refills of truncated files.
-const MARGIN_BYTES: u64 = 4 << 20;
 
 /// Advances each conversion, and starts new ones on idle minions.
 pub(crate) async fn advance_conversions(repair: &Repair) -> Result<(), FsError> {
@@ -78,20 +77,17 @@ impl PlacementInputs<'_> {
         &self,
         form: &Form,
         shape: StripeShape,
-        room: u64,
-        own: Option<StripeId>,
+        mut claim: Claim,
+        counts: impl Fn(&Stage) -> bool,
     ) -> Option<Vec<MinionId>> {
-        let others: u64 = {
+        claim.coming = {
             let cold = self.repair.cold.lock();
-            cold.conversions
-                .iter()
-                .filter(|(id, _)| Some(**id) != own)
-                .map(|(_, one)| one.room)
-                .sum()
+            let others = cold.conversions.values().filter(|one| counts(&one.stage));
+            others.map(|one| one.room).sum()
         };
         let holders = self
             .tolerance(&form.row)
-            .place(shape, &self.takers(room + others + MARGIN_BYTES))?;
+            .place(shape, &claim.takers(shape, &self.minions))?;
         // The first data shards get more reads, because many files are read only at their start.
         let mut holders = Vec::from_iter(holders.iter().map(|one| one.minion));
         holders.rotate_left(usize::try_from(form.block.0 % u64::from(shape.shards())).unwrap_or(0));
@@ -161,12 +157,14 @@ async fn start(inputs: &PlacementInputs<'_>, block: BlockId) -> Result<bool, FsE
     let turn = attempts as usize % readers.len();
     readers.rotate_left(turn);
     let is_idle = |minion: &MinionId| !repair.cold.lock().encodes(*minion);
-    // Compression may make the shards fit where the block's share would not.
-    let room = (inputs.kept_bytes(&form)? / u64::from(shape.data))
-        .min(u64::from(coding.length) / 4 + (1 << 20));
+    let claim = inputs.claim(&form)?;
+    let (room, relief) = (
+        claim.shard_bytes(shape),
+        claim.relief(shape, &inputs.minions),
+    );
     let (Some(encoder), Some(_)) = (
         readers.into_iter().find(is_idle),
-        inputs.holders(&form, shape, room, None),
+        inputs.holders(&form, shape, claim, |_| true),
     ) else {
         return Ok(repair.cold.lock().conversions.is_empty());
     };
@@ -181,6 +179,8 @@ async fn start(inputs: &PlacementInputs<'_>, block: BlockId) -> Result<bool, FsE
         encoder,
         ordered: Vec::new(),
         room,
+        relief,
+        is_urgent: reason == Reason::Needed || inputs.is_short,
         stage: Stage::Encoding,
         since: now,
     };
@@ -284,7 +284,10 @@ async fn advance(
                 .reader
                 .block(form.block)?
                 .is_some_and(|row| row.stripe() == Some(id));
-            repair.cold.lock().switched = Some(repair.now());
+            repair
+                .cold
+                .lock()
+                .note_relief(conversion.relief, is_switched, repair.now());
             end(repair, id, !is_switched);
             Ok(true)
         }
@@ -313,23 +316,37 @@ async fn place(
                 DeclinedRow { shape, copies },
             ))
             .await?;
+        repair
+            .cold
+            .lock()
+            .note_relief(conversion.relief, false, repair.now());
         end(repair, id, false);
         return Ok(true);
     }
     let room = u64::from(outline.shard_bytes);
-    let Some(holders) = inputs
-        .holders(form, shape, room, Some(id))
-        .filter(|_| outline.is_valid())
-    else {
+    let (bytes, claim) = (room * u64::from(shape.data), inputs.claim(form)?);
+    let claim = Claim {
+        bytes: (bytes, bytes),
+        ..claim
+    };
+    let holders = inputs.holders(form, shape, claim, |stage| *stage == Stage::Placing);
+    let Some(holders) = holders.filter(|_| outline.is_valid()) else {
+        // The next choice of a shape uses the true size, so no block is encoded in vain twice.
+        repair.cold.lock().note_size(form.block, bytes);
+        repair
+            .cold
+            .lock()
+            .note_relief(conversion.relief, false, repair.now());
         return Ok(false);
     };
+    repair.cold.lock().sizes.remove(&form.block);
     inputs.log(ColdChange::Begin(outline)).await?;
     if let Some(conversion) = repair.cold.lock().conversions.get_mut(&id) {
         conversion.room = room;
     }
     let task = Task::Rebuild {
         length: outline.shard_bytes,
-        urgent: inputs.is_short,
+        urgent: conversion.is_urgent || inputs.is_short,
     };
     let orders = (0..)
         .zip(holders)

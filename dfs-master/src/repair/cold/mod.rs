@@ -1,6 +1,6 @@
 //! Cold data: chooses blocks, converts them to stripes and back, and keeps the stripes whole.
 //!
-//! `shape` and `plan` are pure. `placement_inputs` gives them one tick's view of the cluster, `upkeep`
+//! `shape`, `room` and `plan` are pure. `placement_inputs` gives them one tick's view of the cluster, `upkeep`
 //! acts on stripes, and `choice` and `convert` create them. docs/internals/cold.md has the rules.
 
 mod choice;
@@ -12,6 +12,7 @@ mod plan;
 mod plan_tests;
 pub(super) mod reports;
 pub(crate) mod requests;
+mod room;
 mod shape;
 pub(super) mod state;
 pub(crate) mod status;

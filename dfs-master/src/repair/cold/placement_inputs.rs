@@ -1,6 +1,10 @@
 //! One tick's view of the minions and the settings, and the judgements about forms that follow from it.
 
-use super::{plan::Health, shape::Tolerance};
+use super::{
+    plan::Health,
+    room::{Claim, MARGIN_BYTES},
+    shape::Tolerance,
+};
 use crate::{
     folder,
     leadership::COLD_LEVEL,
@@ -21,9 +25,6 @@ use dfs_meta::{
 use dfs_proto::{cold::StripeShape, error::FsError, id::MinionId, minion::Liveness};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
-
-/// The bytes that a minion must have free to count for the shape of a stripe. Growing files leave more.
-const ROOM_MIN: u64 = 24 << 20;
 
 /// The minions, free space and settings from which one tick plans stripes and copies.
 pub(crate) struct PlacementInputs<'a> {
@@ -73,8 +74,7 @@ impl<'a> PlacementInputs<'a> {
         let members = Vec::from_iter(members.map(|one| one.minion));
         let calm = {
             let known = &mut repair.cold.lock().members;
-            // An announced absence postpones the conclusion that a machine is lost.
-            if known.0 != members || minions.iter().any(|one| one.is_away) {
+            if known.0 != members {
                 *known = (members, now);
             }
             now.saturating_sub(known.1)
@@ -104,7 +104,20 @@ impl<'a> PlacementInputs<'a> {
                 .map_err(|error| FsError::Unavailable(error.to_string()))?;
             repair.cold.lock().has_raised_format = true;
         }
-        repair.act(Act::Cold(change)).await.map(drop)
+        let touched = match change {
+            ColdChange::Switch(id, _) | ColdChange::FallBack(id) => Some(id.shard(0)),
+            ColdChange::Release(block, ..)
+            | ColdChange::Restore(block)
+            | ColdChange::Decline(block, _) => Some(block),
+            ColdChange::Set(_)
+            | ColdChange::Announce(_)
+            | ColdChange::Begin(_)
+            | ColdChange::Adopt(..)
+            | ColdChange::Drop(_) => None,
+        };
+        repair.act(Act::Cold(change)).await?;
+        repair.replicas.survey.lock().touch(touched);
+        Ok(())
     }
 
     pub(super) fn require_masters(&self) -> Result<(), FsError> {
@@ -122,12 +135,10 @@ impl<'a> PlacementInputs<'a> {
             .is_some_and(|one| one.liveness == Liveness::Alive)
     }
 
-    /// The minions that can take so many bytes of shards.
-    pub(super) fn takers(&self, room: u64) -> Vec<&RepairMinion> {
-        self.minions
-            .iter()
-            .filter(|one| one.may_take(room))
-            .collect()
+    /// The widest shape of so many copies that has room for this claim.
+    pub(super) fn fitting(&self, copies: usize, claim: &Claim) -> Option<StripeShape> {
+        let takers = |shape| claim.takers(shape, &self.minions);
+        self.shape(copies).0.widest(self.minions.len(), takers)
     }
 
     /// The copies that the block's files want.
@@ -136,11 +147,16 @@ impl<'a> PlacementInputs<'a> {
         row.wants.copies(self.for_copies.1.copies, staying)
     }
 
-    /// The tolerance of so many copies, and the widest shape that now meets it.
+    /// The tolerance of so many copies, and the widest shape that the live minions allow.
     pub(super) fn shape(&self, copies: usize) -> (Tolerance, Option<StripeShape>) {
         *self.shapes.lock().entry(copies).or_insert_with(|| {
             let tolerance = Tolerance::of(copies, &self.minions, self.settings.rack_losses);
-            (tolerance, tolerance.widest(&self.takers(ROOM_MIN)))
+            let takers =
+                Vec::from_iter(self.minions.iter().filter(|one| one.may_take(MARGIN_BYTES)));
+            (
+                tolerance,
+                tolerance.widest(takers.len(), |_| takers.clone()),
+            )
         })
     }
 

@@ -136,6 +136,31 @@ impl<'a> Health<'a> {
             >= usize::from(self.stripe.outline.shape.data)
     }
 
+    /// Whether the stripe survives one more loss, without the shards of dead minions. Announced ones are dead too.
+    pub(super) fn has_parity(&self) -> bool {
+        let living = self.shards.iter().filter(|(standing, (_, one))| {
+            *standing <= Standing::Leaving && one.liveness != Liveness::Dead
+        });
+        BTreeSet::from_iter(living.map(|(_, (index, _))| index)).len()
+            > self.stripe.outline.shape.data.into()
+    }
+
+    /// Whether a shard is missing, as opposed to leaving.
+    pub(super) fn lacks_shard(&self) -> bool {
+        self.counted(Standing::Leaving).len() < self.stripe.outline.shape.shards().into()
+    }
+
+    /// The longest silence of a holder that has announced none.
+    pub(super) fn silence(&self) -> Duration {
+        let gone = self
+            .shards
+            .iter()
+            .filter(|(standing, _)| *standing == Standing::Gone);
+        gone.map(|(_, (_, one))| one.silence)
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Whether a shard is on a minion that is silent, or has not reported.
     pub(super) fn has_silent_holder(&self) -> bool {
         self.shards

@@ -18,7 +18,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn minions(places: impl IntoIterator<Item = (u32, u32)>) -> Vec<RepairMinion> {
+pub(super) fn minions(places: impl IntoIterator<Item = (u32, u32)>) -> Vec<RepairMinion> {
     let minion = |(number, (host, rack)): (u32, (u32, u32))| RepairMinion {
         minion: MinionId(number),
         host: host.to_string(),
@@ -29,20 +29,22 @@ fn minions(places: impl IntoIterator<Item = (u32, u32)>) -> Vec<RepairMinion> {
         has_disk: true,
         free: 1 << 30,
         fill: 100,
+        used: 100 << 20,
+        usable: 1000 << 20,
         share: 1,
         leaves: false,
     };
     (0..).zip(places).map(minion).collect()
 }
 
-fn machines(count: u32) -> Vec<RepairMinion> {
+pub(super) fn machines(count: u32) -> Vec<RepairMinion> {
     minions((0..count).map(|host| (host, 0)))
 }
 
 fn widest(copies: usize, all: &[RepairMinion], rack_losses: Option<u32>) -> String {
     let takers = Vec::from_iter(all.iter().filter(|one| one.may_take(0)));
     Tolerance::of(copies, all, rack_losses)
-        .widest(&takers)
+        .widest(takers.len(), |_| takers.clone())
         .map_or("none".to_owned(), |shape| shape.to_string())
 }
 
@@ -148,7 +150,7 @@ proptest! {
     fn a_placed_stripe_survives_each_promised_loss(places in prop::collection::vec(0_u32..8, 1..14), rack_size in 1_u32..5, copies in 1_usize..5) {
         let all = minions(places.iter().map(|host| (*host, host / rack_size)));
         let (tolerance, takers) = (Tolerance::of(copies, &all, None), Vec::from_iter(&all));
-        let Some(shape) = tolerance.widest(&takers) else {
+        let Some(shape) = tolerance.widest(takers.len(), |_| takers.clone()) else {
             prop_assert!(all.len() < copies);
             return Ok(());
         };

@@ -56,7 +56,7 @@ pub(crate) fn compare(
         }
         _ if is_intact && !stripe.is_dropped => order(Task::Rebuild {
             length,
-            urgent: true,
+            urgent: false,
         }),
         Some(ReplicaHealth::Lost) => {}
         _ => news.push((held.block, minion, ReplicaNews::Worthless)),

@@ -97,18 +97,20 @@ impl Tolerance {
         })
     }
 
-    /// The widest shape that `takers` can hold.
-    pub(super) fn widest(self, takers: &[&RepairMinion]) -> Option<StripeShape> {
+    /// The widest shape for up to so many minions that its own `takers` can hold.
+    pub(super) fn widest<'a>(
+        self,
+        minions: usize,
+        takers: impl Fn(StripeShape) -> Vec<&'a RepairMinion>,
+    ) -> Option<StripeShape> {
         let copies = self.minions + 1;
-        let mut shapes = Vec::from_iter(
-            (copies..=takers.len())
-                .rev()
-                .filter_map(|minions| shape(copies, minions)),
-        );
-        shapes.dedup();
-        shapes
-            .into_iter()
-            .find(|shape| self.place(*shape, takers).is_some())
+        // Wider clusters have the same shape, and need only one spare minion.
+        let minions = minions.min((usize::from(DATA_SHARDS_MAX) + copies).max(3 * copies) + 1);
+        (copies..=minions).rev().find_map(|minions| {
+            let shape = shape(copies, minions)?;
+            let takers = takers(shape);
+            (takers.len() >= minions && self.place(shape, &takers).is_some()).then_some(shape)
+        })
     }
 }
 

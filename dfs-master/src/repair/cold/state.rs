@@ -1,5 +1,6 @@
 //! The leader's soft state about cold data. A new leader abandons the conversions of its predecessor.
 
+use super::room::Relief;
 use dfs_meta::{cold::Walk, reader::Wants};
 use dfs_proto::{
     cold::{Outline, StripeId, StripeShape},
@@ -13,6 +14,8 @@ use std::{
 
 /// The most blocks that wait for a conversion or a retry. The scans find the others again.
 const QUEUED_MAX: usize = 4096;
+/// The most blocks whose last reads are remembered: 16 TB. The access times of files cover the others.
+const READ_MAX: usize = 1 << 18;
 /// The delay after a failed conversion. It doubles with each failure, six times.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 /// The time from a switch until heartbeats show the freed space, while writes wait.
@@ -41,6 +44,9 @@ pub(super) struct Conversion {
     pub(super) ordered: Vec<(MinionId, BlockId)>,
     /// The bytes that each holder needs.
     pub(super) room: u64,
+    pub(super) relief: Relief,
+    /// Whether it restores parity, or writes wait.
+    pub(super) is_urgent: bool,
     pub(super) stage: Stage,
     pub(super) since: Duration,
 }
@@ -48,8 +54,10 @@ pub(super) struct Conversion {
 /// Why a block should get a new stripe, most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Reason {
-    /// Its stripe survives too few losses, or has many dead bytes.
+    /// Its stripe survives too few losses.
     Needed,
+    /// Its stripe has many dead bytes.
+    Dead,
     /// It is cold.
     Cold,
     /// The cluster now fits a better shape.
@@ -65,6 +73,8 @@ pub(super) struct Census {
     pub(super) doubled: u64,
     /// Stripes that lack a shard, and cannot be narrowed for lack of space.
     pub(super) cramped: u64,
+    /// Whether a complete stripe must change its minions, and lacks the space for that.
+    pub(super) lacks_room_to_leave: bool,
     /// Whether a block waits for the space of its copies.
     pub(super) lacks_room: bool,
 }
@@ -86,7 +96,14 @@ pub(crate) struct Cold {
     pub(super) members: (Vec<MinionId>, Duration),
     /// The number of failed verifications, and the last one's encoder, verifier and time.
     pub(super) mismatches: (u64, Option<(MinionId, MinionId, Duration)>),
-    pub(super) switched: Option<Duration>,
+    /// The last switch that has relieved a full minion.
+    switched: Option<Duration>,
+    /// Whether the last conversion that should have done so has freed nothing.
+    is_futile: bool,
+    /// The compressed bytes of blocks whose stripes did not fit.
+    pub(super) sizes: BTreeMap<BlockId, u64>,
+    /// The last read of copies by a program.
+    pub(super) read: BTreeMap<BlockId, Duration>,
     pub(super) has_raised_format: bool,
 }
 
@@ -140,8 +157,87 @@ impl Cold {
         conversion.map(|one| one.stage = Stage::Failed).is_some()
     }
 
-    /// Whether conversions are about to return space.
+    pub(crate) fn note_reads(&mut self, blocks: Vec<BlockId>, now: Duration) {
+        self.read
+            .extend(blocks.into_iter().map(|block| (block, now)));
+        if self.read.len() > READ_MAX {
+            let mut times = Vec::from_iter(self.read.values().copied());
+            let (_, &mut older, _) = times.select_nth_unstable(READ_MAX / 4);
+            self.read.retain(|_, at| *at > older);
+        }
+    }
+
+    pub(super) fn note_size(&mut self, block: BlockId, bytes: u64) {
+        if self.sizes.len() >= QUEUED_MAX {
+            self.sizes.pop_first();
+        }
+        self.sizes.insert(block, bytes);
+    }
+
+    /// Records whether a conversion has brought the relief that it promised.
+    pub(super) fn note_relief(&mut self, relief: Relief, is_switched: bool, now: Duration) {
+        if relief != Relief::None {
+            self.is_futile = !is_switched;
+            self.switched = is_switched.then_some(now).or(self.switched);
+        }
+    }
+
+    /// Whether conversions are about to return space on the minions that lack it.
     pub(crate) fn is_freeing(&self, now: Duration) -> bool {
-        !self.conversions.is_empty() || self.switched.is_some_and(|at| now < at + FREEING)
+        let promises = |one: &Conversion| match one.relief {
+            Relief::None => false,
+            // Past its encoding, a stripe is known to save space.
+            _ if !matches!(
+                one.stage,
+                Stage::Encoding | Stage::Encoded(_) | Stage::Failed
+            ) =>
+            {
+                !self.retries.contains_key(&one.block)
+            }
+            Relief::Possible => !self.is_futile,
+            Relief::Certain => !self.retries.contains_key(&one.block),
+        };
+        self.conversions.values().any(promises)
+            || self.switched.is_some_and(|at| now < at + FREEING)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_conversions_that_relieve_full_minions_make_writes_wait() {
+        let (mut cold, at) = (Cold::default(), Duration::from_secs);
+        let run = |cold: &mut Cold, relief| {
+            let conversion = Conversion {
+                block: BlockId(1),
+                wants: Wants::of(None),
+                shape: StripeShape { data: 1, parity: 2 },
+                encoder: MinionId(1),
+                ordered: Vec::new(),
+                room: 1,
+                relief,
+                is_urgent: false,
+                stage: Stage::Encoding,
+                since: at(0),
+            };
+            cold.conversions.insert(StripeId(1), conversion);
+            cold.is_freeing(at(100))
+        };
+        assert!(!run(&mut cold, Relief::None) && run(&mut cold, Relief::Possible));
+        cold.note_relief(Relief::Possible, false, at(90));
+        assert!(
+            !run(&mut cold, Relief::Possible),
+            "the data does not compress"
+        );
+        assert!(run(&mut cold, Relief::Certain));
+        cold.note_end(BlockId(1), true, at(90));
+        assert!(!run(&mut cold, Relief::Certain), "it has failed before");
+        cold.note_relief(Relief::Certain, true, at(99));
+        assert!(
+            run(&mut cold, Relief::None),
+            "the last switch still frees space"
+        );
     }
 }

@@ -1,8 +1,9 @@
 //! The status and the alarms of cold data.
 
 use super::{
-    choice::{FILLS, GROWTH_FILL_MAX},
+    choice::FILLS,
     placement_inputs::PlacementInputs,
+    room::{Claim, GROWTH_FILL_MAX},
     state::Reason,
 };
 use crate::repair::state::{PAGE, Repair};
@@ -18,14 +19,27 @@ use std::time::Duration;
 /// The alarm about a failed verification lasts this long.
 const MISMATCH_TERM: Duration = Duration::from_secs(24 * 3600);
 
+/// The size of the block whose shape the status gives.
+const TYPICAL_BYTES: u64 = 16 << 20;
+
 /// The form of the data, as of the last scan.
 pub(crate) fn status(repair: &Repair) -> Result<ColdStatus, FsError> {
     let inputs = PlacementInputs::of(repair)?;
-    let shape = inputs
-        .shape(inputs.for_copies.1.copies)
-        .1
-        .filter(|_| inputs.awaited().is_none());
-    let lacks_room = repair.cold.lock().census.lacks_room.then(|| {
+    let copies = inputs.for_copies.1.copies;
+    let typical = Claim {
+        bytes: (TYPICAL_BYTES, TYPICAL_BYTES),
+        ..Claim::default()
+    };
+    let shape = inputs.fitting(copies, &typical).or(inputs.shape(copies).1);
+    let shape = shape.filter(|_| inputs.awaited().is_none());
+    let census = repair.cold.lock().census.clone();
+    let is_cramped = (census.lacks_room_to_leave || census.cramped > 0).then(|| {
+        format!(
+            "narrower stripes would fill disks above {} %: add a machine or disks, or delete files",
+            GROWTH_FILL_MAX / 10
+        )
+    });
+    let lacks_room = census.lacks_room.then(|| {
         format!(
             "stripes become copies only below {} % full: add disks, or remove a `--cold never` or a high `--copies` of `dfs policy list`",
             GROWTH_FILL_MAX / 10
@@ -35,6 +49,7 @@ pub(crate) fn status(repair: &Repair) -> Result<ColdStatus, FsError> {
         .is_none()
         .then(|| "too few minions have space for a stripe".to_owned());
     let obstacle = lacks_room
+        .or(is_cramped)
         .or(idleness(&inputs)?)
         .or_else(|| inputs.obstacle(Reason::Cold))
         .or(no_shape);
@@ -79,6 +94,11 @@ fn idleness(inputs: &PlacementInputs<'_>) -> Result<Option<String>, FsError> {
             )
         }),
     })
+}
+
+/// Whether stripes cannot leave a draining minion for lack of space.
+pub(crate) fn lacks_room_to_leave(repair: &Repair) -> bool {
+    repair.cold.lock().census.lacks_room_to_leave
 }
 
 pub(crate) fn alarms(repair: &Repair) -> Vec<Alarm> {

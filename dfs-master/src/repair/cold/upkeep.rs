@@ -1,7 +1,7 @@
 //! Keeps current stripes whole, and drops or revives the forms that a block has beside its own.
 
 use super::{choice::Wish, placement_inputs::PlacementInputs, plan::Step};
-use crate::repair::{garbage::grace_ago, state::PAGE};
+use crate::repair::{garbage::grace_ago, replica_plan::MOVED, state::PAGE};
 use dfs_meta::{
     cold::{self, ColdChange, Form},
     command::ReplicaNews,
@@ -80,7 +80,7 @@ impl PlacementInputs<'_> {
                     to,
                     Task::Rebuild {
                         length,
-                        urgent: left <= 1,
+                        urgent: left != MOVED,
                     },
                     repair.now(),
                 );
@@ -92,6 +92,11 @@ impl PlacementInputs<'_> {
 }
 
 impl Upkeep {
+    /// Whether no step was found.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.changes.is_empty() && self.news.is_empty() && self.drops.is_empty()
+    }
+
     /// Plans the steps of a coded block. Returns whether it should get copies.
     pub(crate) fn look(
         &mut self,
@@ -119,6 +124,12 @@ impl Upkeep {
                         .map(|(index, minion)| (id.shard(index), minion, placement, None)),
                 );
             }
+            // The scan of cold data would take too long to reach the block.
+            Step::Narrow | Step::Recode if !health.has_parity() => inputs
+                .repair
+                .cold
+                .lock()
+                .enqueue(super::state::Reason::Needed, form.block),
             Step::Nothing | Step::Narrow | Step::Recode => {}
         }
         let (wants_copies, good) = (inputs.wants_copies(form)?, inputs.good_copies(form));
@@ -128,8 +139,11 @@ impl Upkeep {
         let is_unfit = !stripe.is_verified || !health.may_be_readable();
         if is_unfit && !good.is_empty() || wants_copies && good.len() >= inputs.copies(&form.row) {
             self.changes.push(ColdChange::Restore(form.block));
-        } else if !wants_copies && inputs.is_complete(form) && inputs.is_past_grace(stripe) {
-            self.release(inputs, form, stripe.is_verified);
+        } else if !wants_copies && inputs.is_complete(form) {
+            match inputs.is_past_grace(stripe) {
+                true => self.release(inputs, form, stripe.is_verified),
+                false => inputs.repair.replicas.survey.lock().touch([form.block]),
+            }
         }
         Ok(wants_copies)
     }

@@ -22,6 +22,8 @@ pub struct OrderQueue {
     term: u64,
     number: u64,
     waiting: BTreeMap<MinionId, BTreeMap<BlockId, Order>>,
+    /// The rebuilds that only verify a returned shard, by their numbers.
+    verifications: BTreeSet<u64>,
     /// Minions that must report again, because the orders from their last report overflowed the
     /// queue.
     overflowed: BTreeSet<MinionId>,
@@ -63,14 +65,19 @@ impl OrderQueue {
             task,
             capability: Default::default(),
         };
-        waiting.insert(block, order);
+        if let Some(replaced) = waiting.insert(block, order) {
+            self.verifications.remove(&replaced.number);
+        }
         true
     }
 
     /// Like [`OrderQueue::issue`], but on overflow requests a new report to rediscover the order.
     pub fn issue_or_have_reported(&mut self, minion: MinionId, block: BlockId, task: Task) {
+        let (verifies, before) = (matches!(task, Task::Rebuild { .. }), self.number);
         if !self.issue(minion, block, task) {
             self.overflowed.insert(minion);
+        } else if verifies && self.number > before {
+            self.verifications.insert(self.number);
         }
     }
 
@@ -88,8 +95,12 @@ impl OrderQueue {
 
     /// Cancels a pending order.
     pub(crate) fn withdraw(&mut self, minion: MinionId, block: BlockId) {
-        if let Some(waiting) = self.waiting.get_mut(&minion) {
-            waiting.remove(&block);
+        if let Some(order) = self
+            .waiting
+            .get_mut(&minion)
+            .and_then(|all| all.remove(&block))
+        {
+            self.verifications.remove(&order.number);
         }
     }
 
@@ -103,10 +114,11 @@ impl OrderQueue {
             .get(&minion)
             .into_iter()
             .flat_map(BTreeMap::values);
-        let mut orders: Vec<Order> = waiting.cloned().collect();
+        let mut orders: Vec<&Order> = waiting.collect();
         let class = |order: &Order| match &order.task {
             Task::Copy { sources, .. } if sources.is_empty() => 2,
             Task::Punch { .. } | Task::Describe => 2,
+            Task::Rebuild { .. } if self.verifications.contains(&order.number) => 2,
             Task::Copy { urgent: true, .. } | Task::Rebuild { urgent: true, .. } => 0,
             _ => 1,
         };
@@ -120,7 +132,7 @@ impl OrderQueue {
             ranges <= RANGES_MAX
         });
         orders.truncate(fitting.count().max(1));
-        orders
+        orders.into_iter().cloned().collect()
     }
 
     /// Removes and returns the pending order that `finished` refers to, unless it was replaced.
@@ -130,6 +142,7 @@ impl OrderQueue {
         if (order.term, order.number) != (finished.term, finished.number) {
             return None;
         }
+        self.verifications.remove(&order.number);
         waiting.remove(&finished.block)
     }
 
@@ -227,6 +240,25 @@ mod tests {
         order_queue.issue(minion, BlockId(100), Task::Measure);
         let orders = order_queue.for_minion(minion);
         assert_eq!((orders.len(), &orders[0].task), (33, &Task::Measure));
+    }
+
+    #[test]
+    fn the_shards_of_a_returned_disk_delay_no_other_order() {
+        let (minion, mut order_queue) = (MinionId(1), OrderQueue::of(7));
+        let rebuild = Task::Rebuild {
+            length: 5,
+            urgent: false,
+        };
+        for shard in 0..1000 {
+            order_queue.issue_or_have_reported(minion, BlockId(shard), rebuild.clone());
+        }
+        order_queue.issue(minion, BlockId(1000), Task::Seal { length: 5 });
+        order_queue.issue(minion, BlockId(1001), rebuild);
+        let first = order_queue
+            .for_minion(minion)
+            .into_iter()
+            .map(|order| order.block.0);
+        assert_eq!(Vec::from_iter(first.take(3)), [1000, 1001, 0]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Re-replication jobs: their priority, per-minion limit, timeout and retry backoff.
+//! Re-replication jobs: their priority, per-disk limit, timeout and retry backoff.
 
 use super::table::{Job, Jobs, State};
 use dfs_proto::{
@@ -16,8 +16,8 @@ const HOPEFUL: Duration = Duration::from_secs(20);
 /// The initial backoff of a block without an intact replica, which is hopeless at once. Such blocks
 /// can be numerous, and must not delay blocks that can still be saved.
 const LOST: Duration = Duration::from_secs(40);
-/// Maximum pending copies per minion. The limit is low, because more urgent blocks may appear.
-const PER_MINION_MAX: usize = 4;
+/// Maximum pending copies per disk. The limit is low, because more urgent blocks may appear.
+const PER_DISK_MAX: usize = 4;
 /// Maximum queued blocks. Those with the fewest copies stay; the survey rediscovers the rest.
 const BACKLOG_MAX: usize = 100_000;
 
@@ -72,7 +72,12 @@ impl Jobs {
     pub fn order_copy(&mut self, block: BlockId, to: MinionId, task: Task, now: Duration) {
         if self.orders.issue(to, block, task) {
             let state = State::Replicating { to, since: now };
-            self.states.insert(Job::Replicate(block), state);
+            if let Some(State::Replicating { to, .. }) =
+                self.states.insert(Job::Replicate(block), state)
+            {
+                *self.copying.entry(to).or_insert(1) -= 1;
+            }
+            *self.copying.entry(to).or_default() += 1;
         }
     }
 
@@ -103,6 +108,16 @@ impl Jobs {
         let rebalancing = self.backlog.rebalancing();
         let running = self.running_copies().count();
         (self.backlog.len() - rebalancing, rebalancing, running)
+    }
+
+    /// Whether any block is queued.
+    pub fn has_backlog(&self) -> bool {
+        self.backlog.len() > 0
+    }
+
+    /// Whether the backlog may have overflowed.
+    pub fn is_backlog_large(&self) -> bool {
+        self.backlog.len() > BACKLOG_MAX / 2
     }
 
     /// Whether an under-replicated block is queued that has not failed repeatedly.
@@ -147,6 +162,7 @@ impl Jobs {
         let runs = matches!(state, Some(State::Replicating { to, .. }) if *to == minion);
         if runs {
             self.states.remove(&job);
+            *self.copying.entry(minion).or_insert(1) -= 1;
         }
         runs
     }
@@ -164,12 +180,12 @@ impl Jobs {
 
     /// Whether a copy to this minion is running.
     pub fn is_copying(&self, minion: MinionId) -> bool {
-        self.running_copies().any(|(_, to, _)| to == minion)
+        self.copying.get(&minion) > Some(&0)
     }
 
     fn is_at_copy_limit(&self, minion: MinionId) -> bool {
-        let mut copies = self.running_copies().filter(|(_, to, _)| *to == minion);
-        copies.nth(PER_MINION_MAX - 1).is_some()
+        let disks = self.disks.get(&minion).map_or(1, |disks| (*disks).max(1));
+        self.copying.get(&minion) >= Some(&(PER_DISK_MAX * disks))
     }
 
     fn copy_failures(&self, block: BlockId, minion: MinionId) -> u32 {
@@ -301,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_copies_per_minion_are_limited() {
+    fn pending_copies_per_disk_are_limited() {
         let mut jobs = Jobs::default();
         for block in 0..4 {
             assert!(!jobs.is_at_copy_limit(A));
@@ -309,5 +325,10 @@ mod tests {
             begin(&mut jobs, BlockId(block), A, at(0));
         }
         assert!(jobs.is_at_copy_limit(A) && !jobs.is_at_copy_limit(B));
+        jobs.disks.insert(A, 2);
+        assert!(!jobs.is_at_copy_limit(A));
+        jobs.disks.clear();
+        jobs.end_copy(BlockId(0), A, 7, at(1));
+        assert!(!jobs.is_at_copy_limit(A));
     }
 }

@@ -21,6 +21,10 @@ pub struct Jobs {
     pub(super) retries: BTreeMap<Job, Retry>,
     /// The blocks that need a [`Job::Replicate`].
     pub(super) backlog: Backlog,
+    /// The number of running copies to each minion.
+    pub(super) copying: BTreeMap<MinionId, usize>,
+    /// The disks of each minion that copies on all of them at once.
+    pub disks: BTreeMap<MinionId, usize>,
     /// The orders that minions have yet to finish. A drop needs only its order, and has no job.
     pub orders: OrderQueue,
     /// The re-replication totals so far.

@@ -2,6 +2,7 @@
 
 use crate::{
     blocks::{fragmentation::policy, space::live_ranges},
+    cold::worth,
     tables::{
         damage::Damage,
         key::{Key, all},
@@ -61,15 +62,8 @@ pub fn pending_garbage(read: &impl Rows, now: Timestamp) -> Result<Vec<Garbage>,
             .map(|id| read.row::<StripeRow>(id))
             .transpose()?
             .flatten();
-        // A coded byte returns less space than a new one takes.
-        let share = |bytes: u32| {
-            let Some(StripeRow { outline, .. }) = &stripe else {
-                return bytes;
-            };
-            let copied = outline.kept_bytes() * (u64::from(outline.shape.parity) + 1);
-            u32::try_from(u64::from(bytes) * outline.stored_bytes() / copied.max(1))
-                .unwrap_or(bytes)
-        };
+        let share =
+            |bytes: u32| u32::try_from(worth(stripe.as_ref(), bytes.into())).unwrap_or(bytes);
         let (freed, dead) = (share(freed), share(dead));
         pending.push(Garbage { block, freed, dead });
         if scanned > USES_MAX {

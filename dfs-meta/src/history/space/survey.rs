@@ -2,9 +2,11 @@
 //!
 //! A byte that several old extents share counts for one of them. A byte that a present file shares
 //! counts for none, because an eviction would not free it. A byte of a named snapshot counts apart.
+//! A coded byte counts by the space that it takes.
 
 use crate::{
     blocks::uses::{Use, uses},
+    cold::{form, worth},
     history::{
         index::{Endings, Probe},
         pins,
@@ -15,7 +17,7 @@ use crate::{
         key::{Class, Key, KeyBytes, KeyRange, all},
         past::versions,
         row,
-        rows::{ExtentRow, InodeRow, PinsRow},
+        rows::{ExtentRow, InodeRow, PinsRow, StripeRow},
         txn::{Direction, Rows},
         version::Version,
     },
@@ -106,6 +108,7 @@ struct Shares {
     unnamed: Option<BTreeMap<InodeId, u64>>,
     /// The ranges of present files, if there are named snapshots.
     present: Vec<(u32, u32)>,
+    stripe: Option<StripeRow>,
 }
 
 /// One scan of the old extents.
@@ -222,6 +225,7 @@ impl Survey {
                 visited += self.measure(read, extent.block)?;
                 let present = &self.shares[&extent.block].present;
                 let own = outside(present, (extent.block_offset, extent.block_end()));
+                let own = worth(self.shares[&extent.block].stripe.as_ref(), own);
                 named
                     .into_iter()
                     .for_each(|one| *self.by_name.entry(one).or_default() += own);
@@ -266,6 +270,14 @@ impl Survey {
             (self.shares, self.share_count) = (BTreeMap::new(), 0);
         }
         let mut uses = uses(read, block)?;
+        let stripe = form(read, block)?.and_then(|form| form.stripe);
+        let shares = |uses: &[Use]| {
+            let mut shares = shares(uses);
+            shares
+                .values_mut()
+                .for_each(|bytes| *bytes = worth(stripe.as_ref(), *bytes));
+            shares
+        };
         let (all, mut unnamed, mut ranges) = (shares(&uses), None, Vec::new());
         if !self.pinned.0.is_empty() {
             ranges = present(&uses);
@@ -287,6 +299,7 @@ impl Survey {
                 all,
                 unnamed,
                 present: ranges,
+                stripe,
             },
         );
         Ok(uses.len())

@@ -2,12 +2,14 @@
 
 use crate::store::{block::Phase, catalog::Store};
 use dfs_proto::{error::BlockError, id::BlockId, service::GivenUp};
+use std::sync::Arc;
 
 impl Store {
     /// Returns the punched ranges of a sealed block.
-    pub(crate) fn given_up(&self, id: BlockId) -> Result<GivenUp, BlockError> {
+    pub(crate) async fn given_up(self: &Arc<Self>, id: BlockId) -> Result<GivenUp, BlockError> {
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
         block.in_service()?;
+        self.confirm(&block).await?;
         let state = block.state.lock();
         match state.phase {
             Phase::Gone => Err(BlockError::NotHere(id)),

@@ -3,6 +3,7 @@
 use crate::{
     format::Holes,
     store::{
+        Depth,
         block::file_name,
         world::{Expected, World, open_store, pieces_of},
     },
@@ -150,7 +151,11 @@ fn a_corrupt_footer_loses_no_piece_of_a_punched_block() {
             let at = len.expect("known") - back;
             world.disk.flip(&name, at, 1).expect("there");
             let store = open_store(&world.disk);
-            let there = store.replica(BLOCK).expect("there");
+            let there = store
+                .look(BLOCK, Depth::Outline)
+                .await
+                .expect("there")
+                .replica;
             assert!(there.damaged && there.length == PIECE * PIECES, "{there:?}");
             for piece in 5..10 {
                 let (from, to) = (PIECE * piece, PIECE * (piece + 1));
@@ -172,8 +177,8 @@ fn with_a_corrupt_list_a_hole_reads_as_damage_not_zeros() {
         let name = format!("{}.punched", file_name(BLOCK));
         world.disk.flip(&name, 13, 4).expect("there");
         let store = open_store(&world.disk);
-        assert!(store.replica(BLOCK).expect("there").damaged);
         let hole = store.read(BLOCK, 0, 10, None).await;
+        assert!(store.replica(BLOCK).expect("there").damaged);
         assert_eq!(
             hole,
             Err(BlockError::Damaged {

@@ -12,7 +12,7 @@ mod punch;
 mod sidecar;
 
 pub(super) use punch::{again, freed, of};
-pub(super) use sidecar::{Sidecar, begin, forget, orphans};
+pub(super) use sidecar::{Sidecar, begin, forget, is_begun, orphans};
 
 #[cfg(test)]
 pub(in crate::store) mod holes_tests;

@@ -45,6 +45,7 @@ impl Store {
         count: u32,
         ranges: &[(u32, u32)],
     ) -> Result<(), BlockError> {
+        self.confirm_blocking(block)?;
         let before = block.holes().unwrap_or_default();
         if block.is_damaged() || count <= before.count {
             return Ok(());
@@ -65,7 +66,10 @@ impl Store {
         let mut holes = of(index, count, ranges);
         holes.ranges = union(before.ranges.iter().chain(&holes.ranges).copied());
         let disk = &*block.drive.disk;
-        let made = sidecar::begin(disk, block.id, &holes).and_then(|()| {
+        let begun = block
+            .unlist()
+            .and_then(|()| sidecar::begin(disk, block.id, &holes));
+        let made = begun.and_then(|()| {
             // Publish the holes to readers before punching. The order count advances only
             // afterwards.
             block.set_holes(Arc::new(Holes {
@@ -92,6 +96,7 @@ impl Store {
         let len = opened.file.len().unwrap_or(index.position_end());
         block.recount(len.saturating_sub(freed(index, &holes)));
         block.set_holes(Arc::new(holes));
+        self.list(block);
         Ok(())
     }
 }

@@ -92,12 +92,8 @@ impl Sidecar {
         block: BlockId,
         names: &BTreeSet<String>,
     ) -> io::Result<Sidecar> {
-        let there = |name: &str| {
-            let within = name.strip_prefix(BLOCKS).and_then(|n| n.strip_prefix('/'));
-            within.is_some_and(|name| names.contains(name))
-        };
-        let (begun, made) = (begun(block), made(block));
-        if there(&begun) {
+        let begun = begun(block);
+        if is_among(&begun, names) {
             let len = disk.open(&file_name(block))?.len()?;
             let list = read(&*disk.open(&begun)?, block)?;
             if let Some(holes) = list.filter(|holes| matches_file(holes, len)) {
@@ -107,12 +103,29 @@ impl Sidecar {
             // were punched.
             disk.remove(&begun)?;
         }
-        if !there(&made) {
-            return Ok(Sidecar::Nothing);
+        match is_among(&made(block), names) {
+            true => Sidecar::made(disk, block),
+            false => Ok(Sidecar::Nothing),
         }
-        let holes = read(&*disk.open(&made)?, block)?;
-        Ok(holes.map_or(Sidecar::Rotten, Sidecar::Made))
     }
+
+    /// Loads the hole list of a block whose punches are complete.
+    pub(in crate::store) fn made(disk: &dyn Disk, block: BlockId) -> io::Result<Sidecar> {
+        match disk.open(&made(block)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Sidecar::Nothing),
+            file => Ok(read(&*file?, block)?.map_or(Sidecar::Rotten, Sidecar::Made)),
+        }
+    }
+}
+
+fn is_among(name: &str, names: &BTreeSet<String>) -> bool {
+    let within = name.strip_prefix(BLOCKS).and_then(|n| n.strip_prefix('/'));
+    within.is_some_and(|name| names.contains(name))
+}
+
+/// Whether the listing of the block directory shows an unfinished punch of the block.
+pub(in crate::store) fn is_begun(block: BlockId, names: &BTreeSet<String>) -> bool {
+    is_among(&begun(block), names)
 }
 
 /// Whether the list's length and piece count match a block file of `len` bytes, with or without its

@@ -2,3 +2,5 @@
 
 mod pieces;
 mod replica;
+
+pub(crate) use replica::Depth;

@@ -1,39 +1,56 @@
-//! Verifies a block's pieces sequentially and combines their checksums.
+//! Verifies a block's pieces sequentially, in steps, and combines their checksums.
 
-use crate::store::recover::Walk;
-use dfs_host::disk::DiskFile;
-use dfs_proto::{block_file::Index, checksum::Crc32c, id::BlockId};
+use crate::store::{block::Block, opened::Opened, recover::Walk, speed};
+use dfs_proto::{block_file::position, checksum::Crc32c};
 use std::io;
 
-/// The result of verifying a block's pieces.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Pieces {
-    /// All unpunched pieces are intact. Holds the checksum of their payload.
-    Whole(Crc32c),
-    /// The payload offset of the first corrupt piece.
-    Rotten(u32),
+/// The payload bytes of one step. A hard disk takes several seeks' time for them.
+pub(super) const STEP_BYTES: u32 = if cfg!(test) { 8 << 10 } else { 4 << 20 };
+
+/// The progress of a verification.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cursor {
+    /// The number of the next piece.
+    pub(super) next: usize,
+    /// The checksum of the unpunched payload so far.
+    pub(super) sum: Crc32c,
 }
 
-/// Reads and verifies all unpunched pieces of a block from the disk.
-pub(super) fn read(
-    file: &dyn DiskFile,
-    block: BlockId,
-    index: &Index,
-    is_hole: impl Fn(u32, u32) -> bool,
-) -> io::Result<Pieces> {
-    let mut walk = Walk::new(file, block, index.position_end());
-    let mut sum = Crc32c::of(&[]);
-    let ends = index.starts().iter().skip(1).copied();
-    for (start, end) in index.starts().iter().zip(ends.chain([index.length()])) {
-        let len = end - start;
-        if is_hole(*start, end) {
-            walk.pass(len);
-            continue;
-        }
-        match walk.next(len)? {
-            Some(piece) => sum = sum.then(piece.crc, u64::from(len)),
-            None => return Ok(Pieces::Rotten(*start)),
-        }
+/// Reads the next unpunched pieces from the disk. Returns `None` if one is corrupt. Blocking.
+pub(super) fn step(
+    block: &Block,
+    Opened { file, index, .. }: &Opened,
+    from: Cursor,
+) -> io::Result<Option<Cursor>> {
+    if from.next == 0 {
+        file.forget_cached(0, index.position_end());
     }
-    Ok(Pieces::Whole(sum))
+    let start_of = |number: usize| {
+        index
+            .starts()
+            .get(number)
+            .copied()
+            .unwrap_or(index.length())
+    };
+    let limit = start_of(from.next).saturating_add(STEP_BYTES);
+    let next = index.starts().partition_point(|start| *start < limit);
+    let (mut walk, mut sum) = (
+        Walk::new(&**file, block.id, position(start_of(next), next)),
+        from.sum,
+    );
+    let units = speed::units(start_of(next) - start_of(from.next));
+    block.drive.speed.timed(units, || {
+        for number in from.next..next {
+            let (start, end) = (start_of(number), start_of(number + 1));
+            if block.is_punched(start, end) {
+                continue;
+            }
+            let Some(piece) = walk.piece(number, (start, end))? else {
+                tracing::debug!(block = block.id.0, offset = start, "a piece is corrupt");
+                return Ok(None);
+            };
+            sum = sum.then(piece.crc, u64::from(end - start));
+        }
+        Ok(Some(Cursor { next, sum }))
+    })
 }

@@ -1,12 +1,13 @@
 //! Verifies one replica's file against its in-memory state, and retries if the replica changes
 //! meanwhile.
 
-use super::pieces::{self, Pieces};
+use super::pieces::{self, Cursor, STEP_BYTES};
 use crate::{
     format::Holes,
     store::{
         block::{Block, Phase, State},
         catalog::{Store, on_drive},
+        lane::Work,
         opened::Opened,
         recover,
     },
@@ -15,7 +16,10 @@ use dfs_host::disk::{DiskFile, is_scarce};
 use dfs_proto::{
     block_file::Index, checksum::Crc32c, error::BlockError, id::BlockId, service::Looked,
 };
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 /// Maximum attempts to verify a replica that keeps changing.
 const ATTEMPTS_MAX: usize = 5;
@@ -32,43 +36,47 @@ struct Expected {
     sealing: bool,
 }
 
-/// The result of checking the file.
-enum Verdict {
-    Intact(Option<Crc32c>),
-    Damaged,
+/// The open file of an intact replica, and its payload's checksum if that was read.
+type Intact = (Arc<Opened>, Option<Crc32c>);
+
+/// The extent of a verification.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Depth {
+    /// The file's presence and length.
+    Outline,
+    /// Every byte, at once.
+    Bytes,
+    /// Every byte, as background work.
+    Paced(Work),
 }
 
 impl Store {
-    /// Verifies a replica and records any damage. With `read` it reads all data from the disk;
-    /// otherwise it checks the file's presence and length.
+    /// Verifies a replica and records any damage.
     pub(crate) async fn look(
         self: &Arc<Self>,
         id: BlockId,
-        read: bool,
+        depth: Depth,
     ) -> Result<Looked, BlockError> {
         for _ in 0..ATTEMPTS_MAX {
             let block = self.block(id).ok_or(BlockError::NotHere(id))?;
-            let expected = block.until(Expected::at_rest).await;
+            match self.confirm(&block).await {
+                Ok(()) | Err(BlockError::Damaged { .. }) => {}
+                Err(BlockError::NotHere(_)) => continue,
+                Err(error) => return Err(error),
+            }
+            let expected = Arc::new(block.until(Expected::at_rest).await);
             block.in_service()?;
             let replica = block.replica().ok_or(BlockError::NotHere(id))?;
             if replica.damaged {
                 let payload = None;
                 return Ok(Looked { replica, payload });
             }
-            let (store, there) = (Arc::clone(self), Arc::clone(&block));
-            let job = move || {
-                let verdict = store.verdict(&there, &expected, read);
-                (
-                    verdict,
-                    Expected::now(&there.state.lock()).extends(&expected),
-                )
-            };
-            let (verdict, same) = on_drive(&block.drive, id, job).await?;
+            let verified = self.verify(&block, &expected, depth).await;
             block.in_service()?;
-            if let Verdict::Intact(payload) = verdict? {
+            if let Some((_, payload)) = verified? {
                 return Ok(Looked { replica, payload });
             }
-            if same {
+            if Expected::now(&block.state.lock()).extends(&expected) {
                 // Evict the cached handle, which would hide an unlinked file from readers.
                 self.opened.forget(id);
                 self.note_damage(&block);
@@ -82,67 +90,86 @@ impl Store {
         )))
     }
 
-    /// Reads back a copy that is not installed yet. Returns its file if all data is intact.
-    pub(in crate::store) fn read_back(&self, copy: &Block) -> Option<Opened> {
-        let expected = Expected::now(&copy.state.lock());
-        let tried = (|| {
-            let file = copy.drive.disk.open(&copy.file_name())?;
-            let Some(index) = index(&*file, copy, &expected)? else {
-                return Ok(None);
-            };
-            let pieces = pieces::read(&*file, copy.id, &index, |_, _| false)?;
-            let is_whole = matches!(pieces, Pieces::Whole(_));
-            Ok(is_whole.then_some(Opened {
-                disk: copy.drive.id,
-                file,
-                index,
-            }))
-        })();
-        tried.unwrap_or_else(|error| {
-            self.note_failed_read(copy, &error);
-            None
-        })
+    /// Reads back a copy that is not installed yet. Fails with `Damaged` unless all data is intact.
+    pub(in crate::store) async fn read_back(
+        self: &Arc<Self>,
+        copy: &Arc<Block>,
+        work: Work,
+    ) -> Result<Arc<Opened>, BlockError> {
+        let (block, expected) = (copy.id, Arc::new(Expected::now(&copy.state.lock())));
+        match self.verify(copy, &expected, Depth::Paced(work)).await? {
+            Some((opened, _)) => Ok(opened),
+            None if copy.is_gone() => Err(BlockError::NotHere(block)),
+            None => Err(BlockError::Damaged { block, offset: 0 }),
+        }
     }
 
-    fn verdict(
-        &self,
-        block: &Block,
-        expected: &Expected,
-        read: bool,
-    ) -> Result<Verdict, BlockError> {
-        match verify_file(block, expected, read) {
-            Ok(Some(payload)) => Ok(Verdict::Intact(payload)),
-            Ok(None) => Ok(Verdict::Damaged),
-            Err(error) if is_scarce(&error) => Err(BlockError::Unavailable(error.to_string())),
-            Err(error) => {
-                self.note_failed_read(block, &error);
-                Ok(Verdict::Damaged)
+    /// Returns `None` if the file is damaged.
+    async fn verify(
+        self: &Arc<Self>,
+        block: &Arc<Block>,
+        expected: &Arc<Expected>,
+        depth: Depth,
+    ) -> Result<Option<Intact>, BlockError> {
+        let expected = Arc::clone(expected);
+        let open =
+            move |block: &Block| {
+                let (disk, file) = (block.drive.id, block.drive.disk.open(&block.file_name())?);
+                Ok(index(&*file, block, &expected)?
+                    .map(|index| Arc::new(Opened { disk, file, index })))
+            };
+        let Some(opened) = self.inspect(block, depth, open).await? else {
+            return Ok(None);
+        };
+        if depth == Depth::Outline {
+            return Ok(Some((opened, None)));
+        }
+        let mut cursor = Cursor {
+            next: 0,
+            sum: Crc32c::of(&[]),
+        };
+        while let Some(start) = opened.index.starts().get(cursor.next) {
+            // A copy has paid for its bytes when it fetched them.
+            if depth != Depth::Bytes && !block.incoming.load(Ordering::Relaxed) {
+                self.pace
+                    .turn(STEP_BYTES.min(opened.index.length() - start) as usize)
+                    .await;
+            }
+            let own = Arc::clone(&opened);
+            match self
+                .inspect(block, depth, move |block| pieces::step(block, &own, cursor))
+                .await?
+            {
+                Some(next) => cursor = next,
+                None => return Ok(None),
             }
         }
+        Ok(Some((opened, Some(cursor.sum))))
     }
-}
 
-/// Returns `None` if the file is damaged. The inner value is the payload's checksum, if it was
-/// read.
-fn verify_file(
-    block: &Block,
-    expected: &Expected,
-    read: bool,
-) -> io::Result<Option<Option<Crc32c>>> {
-    let file = block.drive.disk.open(&block.file_name())?;
-    let Some(index) = index(&*file, block, expected)? else {
-        return Ok(None);
-    };
-    if !read {
-        return Ok(Some(None));
-    }
-    let is_hole = |start, end| block.is_punched(start, end);
-    match pieces::read(&*file, block.id, &index, is_hole)? {
-        Pieces::Whole(sum) => Ok(Some(Some(sum))),
-        Pieces::Rotten(offset) => {
-            tracing::debug!(block = block.id.0, offset, "a piece is corrupt");
+    /// Runs one step on the block's drive. An unreadable file counts as damaged.
+    async fn inspect<T: Send + 'static>(
+        self: &Arc<Self>,
+        block: &Arc<Block>,
+        depth: Depth,
+        step: impl FnOnce(&Block) -> io::Result<Option<T>> + Send + 'static,
+    ) -> Result<Option<T>, BlockError> {
+        let own = Arc::clone(block);
+        let running = on_drive(&block.drive, block.id, move || step(&own));
+        let done = match depth {
+            Depth::Paced(work) => block.drive.load.step(work, running).await?,
+            Depth::Outline | Depth::Bytes => running.await?,
+        };
+        done.or_else(|error| {
+            if is_scarce(&error) {
+                return Err(BlockError::Unavailable(error.to_string()));
+            }
+            // The file of a dropped or moved replica is rightly missing.
+            if !block.is_gone() {
+                self.note_failed_read(block, &error);
+            }
             Ok(None)
-        }
+        })
     }
 }
 

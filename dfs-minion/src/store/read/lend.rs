@@ -6,7 +6,10 @@ use crate::store::{
 };
 use dfs_host::loan::Loan;
 use dfs_proto::id::{BlockId, FilesystemId};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+/// A client reads a borrowed file unseen for this long, and then asks again.
+const LOAN_TERM: Duration = Duration::from_secs(5);
 
 impl Store {
     /// Returns the block's file with its current pieces, unless the replica is absent or damaged.
@@ -26,6 +29,11 @@ impl Store {
     }
 
     fn open_loan(&self, block: &Block) -> Option<Loan> {
+        self.confirm_blocking(block)
+            .ok()
+            .filter(|()| !block.is_damaged())?;
+        self.note_read(block.id);
+        block.drive.load.note_use(LOAN_TERM);
         let of_tail = block
             .state
             .lock()

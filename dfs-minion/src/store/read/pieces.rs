@@ -6,8 +6,10 @@
 use crate::store::{
     block::{Block, Phase},
     catalog::Store,
+    lane::Work,
+    load::REQUEST_TERM,
     opened::Opened,
-    recover,
+    recover, speed,
 };
 use bytes::Bytes;
 use dfs_host::{
@@ -51,12 +53,23 @@ type MemoryPermit = Option<OwnedSemaphorePermit>;
 type Place = (Arc<dyn DiskFile>, Span);
 
 impl Store {
-    /// The whole pieces that cover `[start, end)` of a block.
+    /// The whole pieces that cover `[start, end)` of a block, for a program.
     pub(crate) async fn read(
         self: &Arc<Self>,
         id: BlockId,
         start: u32,
         end: u32,
+        permit: MemoryPermit,
+    ) -> Result<BlockBytes, BlockError> {
+        self.read_for(None, id, (start, end), permit).await
+    }
+
+    /// Like [`Store::read`]. With `work`, the read waits for its turn on the disk.
+    pub(crate) async fn read_for(
+        self: &Arc<Self>,
+        work: Option<Work>,
+        id: BlockId,
+        (start, end): (u32, u32),
         permit: MemoryPermit,
     ) -> Result<BlockBytes, BlockError> {
         if start >= end || end - start > READ_BYTES_MAX + 2 * PIECE_BYTES_MAX {
@@ -65,11 +78,16 @@ impl Store {
             return Err(BlockError::Malformed(why));
         }
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
-        let read = self.read_from(Arc::clone(&block), start, end, permit).await;
+        let is_program = work.is_none();
+        let reading = self.read_from(Arc::clone(&block), (start, end), is_program, permit);
+        let read = match work {
+            Some(work) => block.drive.load.step(work, reading).await,
+            None => reading.await,
+        };
         // The replica may have moved to another disk during the read.
         let moved = read.is_err().then(|| self.block(id)).flatten();
         match moved.filter(|moved| !Arc::ptr_eq(moved, &block)) {
-            Some(moved) => self.read_from(moved, start, end, None).await,
+            Some(moved) => self.read_from(moved, (start, end), is_program, None).await,
             None => read,
         }
     }
@@ -77,12 +95,13 @@ impl Store {
     async fn read_from(
         self: &Arc<Self>,
         block: Arc<Block>,
-        start: u32,
-        end: u32,
+        (start, end): (u32, u32),
+        is_program: bool,
         permit: MemoryPermit,
     ) -> Result<BlockBytes, BlockError> {
         let id = block.id;
         block.in_service()?;
+        self.confirm(&block).await?;
         let length = block.readable(end)?;
         if block.is_punched(start, end) {
             return Err(BlockError::Gone(id));
@@ -99,10 +118,17 @@ impl Store {
                 }
             }
         }
+        if is_program {
+            block.drive.load.note_use(REQUEST_TERM);
+        }
         let (answer, answered) = oneshot::channel();
         let (store, from) = (Arc::clone(self), Arc::clone(&block));
         let job = move || {
-            let read = store.read_blocking(&from, start, end, permit);
+            let read = || store.read_blocking(&from, start, end, permit);
+            let read = from.drive.speed.timed(speed::units(end - start), read);
+            if is_program {
+                from.drive.load.note_use(REQUEST_TERM);
+            }
             // The caller may have moved on to another replica.
             let _ = answer.send(read);
         };

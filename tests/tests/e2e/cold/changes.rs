@@ -37,6 +37,45 @@ mod waiting {
     }
 
     #[test]
+    fn a_block_that_programs_keep_reading_stays_copies() {
+        let mut cluster = cluster(4);
+        write(&mut cluster);
+        pattern::write(&cluster.path().join("unread"), 2, 2 << 20).expect("is written");
+        verify(&mut cluster);
+        dfs(&cluster, "cold after 20s");
+        wait::until(SETTLED, "the younger file to be coded", || {
+            verify(&mut cluster);
+            dfs(&cluster, "locate /unread").contains("coded")
+        });
+        assert!(!dfs(&cluster, "locate /file").contains("coded"));
+        until_files(&cluster, 0..4, (0, 4));
+    }
+
+    #[test]
+    fn old_contents_count_by_the_space_that_they_take() {
+        let mut cluster = cluster_of(Shape::default());
+        shell::ok(&format!(
+            "head -c 32M < <(yes a line) > {:?}",
+            file(&cluster)
+        ));
+        cluster.mounts[0].remount();
+        dfs(&cluster, "cold after 0s");
+        until_files(&cluster, 0..3, (0, 3));
+        dfs(&cluster, "snapshot create");
+        fs::remove_file(file(&cluster)).expect("is removed");
+        let held = wait::poll(SETTLED, || {
+            let text = dfs(&cluster, "snapshot space");
+            let figure = text.split_once("hold ")?.1.split_whitespace().take(2);
+            Some(Vec::from_iter(figure).join(" ")).filter(|figure| !figure.starts_with("0 "))
+        });
+        assert!(
+            held.as_ref().is_some_and(|held| held.contains("KiB")),
+            "{held:?}"
+        );
+        assert!(dfs(&cluster, "forget /file").contains("Cold data frees less"));
+    }
+
+    #[test]
     fn a_policy_codes_a_directory_strengthens_it_and_reverses_it() {
         let mut cluster = cluster(6);
         write(&mut cluster);

@@ -71,12 +71,17 @@ mod waiting {
     }
 
     #[test]
-    fn a_lost_machine_is_replaced_by_a_spare_and_then_by_a_narrower_stripe() {
+    fn a_lost_machine_is_replaced_by_a_spare_and_a_removed_one_by_a_narrower_stripe() {
         let mut cluster = coded(6, 6);
         cluster.add_minion();
         cluster.minions[0].kill();
         until_files(&cluster, 1..7, (0, 6));
         cluster.minions[1].kill();
+        wait::until(SETTLED, "its death", || {
+            dfs(&cluster, "minion list").matches("dead").count() == 2
+        });
+        dfs(&cluster, "minion remove 2");
+        dfs(&cluster, "minion remove 1");
         wait::until(SETTLED, "a narrower stripe", || {
             !dfs(&cluster, "locate /file").contains("coded 4+2")
         });
@@ -84,8 +89,32 @@ mod waiting {
         cluster.minions[2].kill();
         cluster.minions[3].kill();
         verify(&mut cluster);
+        (2..4).for_each(|minion| cluster.start_minion(minion));
+        until_healthy(&cluster);
+    }
+
+    #[test]
+    fn an_outage_narrows_a_stripe_only_once_it_has_no_parity_left() {
+        let mut cluster = coded(6, 6);
+        let shards = Vec::from_iter((1..6).map(|minion| files(&cluster, minion, true)));
+        cluster.minions[0].kill();
+        // Sixteen repair delays.
+        wait::last(Duration::from_secs(64));
+        assert!(
+            (1..6)
+                .map(|minion| files(&cluster, minion, true))
+                .eq(shards)
+        );
+        cluster.minions[1].kill();
+        wait::until(SETTLED, "a narrower stripe", || {
+            !dfs(&cluster, "locate /file").contains("coded 4+2")
+        });
+        until_files(&cluster, 2..6, (0, 4));
+        cluster.minions[2].kill();
+        cluster.minions[3].kill();
+        verify(&mut cluster);
         (0..4).for_each(|minion| cluster.start_minion(minion));
-        until_files(&cluster, 0..7, (0, 6));
+        until_files(&cluster, 0..6, (0, 6));
         until_healthy(&cluster);
     }
 

@@ -17,7 +17,7 @@ fn file_bytes() -> u64 {
     if long() { 150 << 20 } else { 6 << 20 }
 }
 
-/// Starts a cluster that repairs after 4 s, and so narrows stripes after a minute.
+/// Starts a cluster that repairs after 4 s.
 fn cluster_of(shape: Shape) -> Cluster {
     let mut master =
         Vec::from(["--suspect-after=2", "--dead-after=4", "--repair-after=4"].map(String::from));

@@ -106,6 +106,7 @@ pub(super) fn control(minion: MinionId) -> Calls<ControlRequest> {
         [Minion] Report { report: Report { minion, incarnation, page: 0, last: true, replicas } }
         [Minion] Keep { keep: StandbyRequest { minion, incarnation, have: None, receipt: None } }
         [Minion] Describe { description: dfs_proto::minion::Description { minion, incarnation, up_ms: 0, drains: vec![], open: vec![] } }
+        [Minion] Observe { observation: dfs_proto::minion::Observation { minion, incarnation, disks: vec![], open: vec![], read: vec![] } }
         [Minion] Stripe { minion, subject: BlockId(1) }
         [Minion] StripeNews { minion, news: dfs_proto::cold::StripeNews::Described(BlockId(1), None) }
         [Minion] Register { registration: registration(Some(minion), 1), accept_new_disks: true }
@@ -152,6 +153,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] Lead { member: 99 }
         [Admin] RemoveMaster { member: 99 }
         [Client, Minion, Admin] Fleet {}
+        [Client, Minion, Admin] DiskNotes {}
         [Client, Minion, Admin] Hindrances { machine: "none".to_owned() }
         [Minion, Admin] Leave { machine: "none".to_owned(), leave: dfs_proto::service::Leave::Cancelled }
         [Admin] Events { before: 1, limit: 1 }
@@ -251,6 +253,7 @@ pub(super) fn minion() -> Calls<MinionRequest> {
         [Client, Minion] Read { capability: none(), block, start: 0, end: 1 }
         [Client] ReadRanges { capability: none(), block, ranges: vec![(0, 1)] }
         [Client] Cuts { capability: none(), block }
+        [Minion] ReadInBackground { capability: none(), block, start: 0, end: 1 }
         [Minion] GivenUp { capability: none(), block }
         [Master, Admin] Measure { capability: none(), block }
         [Master, Admin] Look { capability: none(), block, look }

@@ -1,0 +1,178 @@
+//! Runs the survey: plans each block whose row has changed, and all blocks in rounds.
+//!
+//! A round runs at full speed after a change of leader, minions or policy. Other rounds follow after a
+//! rest that grows with their cost, so an idle leader spends about a hundredth of its time on them.
+
+use super::{
+    cold::PlacementInputs,
+    replicate::Found,
+    state::{PAGE, Repair},
+    survey::Use,
+};
+use crate::paged;
+use dfs_host::paging;
+use dfs_meta::{
+    cold::{Form, form, forms},
+    reader::{BlockState, Reader},
+    tables::{rows::StripeRow, txn::Rows},
+};
+use dfs_proto::{
+    error::FsError,
+    id::{BlockId, MinionId},
+};
+use std::{collections::BTreeSet, time::Duration};
+
+/// The time after which a tick begins no further page, because other work waits.
+const SLICE: Duration = Duration::from_millis(500);
+/// The blocks of one page while the leader is paging. Each may need a disk read of its own.
+const PAGING_PAGE: usize = 256;
+
+/// Runs one tick's share.
+pub(crate) async fn survey(repair: &Repair) -> Result<(), FsError> {
+    let (until, (minions, wanted)) = (repair.now() + SLICE, repair.planning_inputs());
+    repair.replicas.survey.lock().note_roster(&minions, wanted);
+    if paged::query(&repair.reader, Reader::is_counting).await? {
+        // A policy is on its way to the blocks.
+        repair.replicas.survey.lock().stir();
+    }
+    let mut touched = repair.replicas.survey.lock().take_touched();
+    while !touched.is_empty() && repair.now() < until {
+        plan_touched(
+            repair,
+            touched.split_off(touched.len().saturating_sub(PAGE)),
+        )
+        .await?;
+        tokio::task::yield_now().await;
+    }
+    repair.replicas.survey.lock().touch(touched);
+    let until = repair.now() + SLICE;
+    while repair.replicas.survey.lock().runs(repair.now())
+        && !scan_page(repair).await?
+        && repair.now() < until
+    {
+        tokio::task::yield_now().await;
+    }
+    let (inputs, mut found) = (PlacementInputs::of(repair)?, Found::default());
+    let mut after = repair.replicas.survey.lock().after_spare;
+    found.upkeep.look_at_spares(&inputs, &mut after)?;
+    repair.replicas.survey.lock().after_spare = after;
+    found.upkeep.act(&inputs).await
+}
+
+fn alive(repair: &Repair) -> BTreeSet<MinionId> {
+    let roster = repair.minions.roster.lock();
+    let all = roster.iter().map(|(minion, _)| minion);
+    all.filter(|minion| roster.is_alive(*minion)).collect()
+}
+
+/// The default number of copies, and the number of minions that stay.
+fn copies(repair: &Repair) -> (usize, usize) {
+    let usual = repair.minions.copies(None).wanted as usize;
+    (usual, repair.minions.roster.lock().staying())
+}
+
+/// Plans changed blocks. The counts need a round if copies are or were missing.
+async fn plan_touched(repair: &Repair, files: Vec<BlockId>) -> Result<(), FsError> {
+    repair.preload(files.clone()).await;
+    let (view, mut blocks) = (repair.reader.view_tables(), BTreeSet::new());
+    for file in files {
+        blocks.extend(match file.as_shard() {
+            Some((id, _)) => view.row::<StripeRow>(id)?.map(|row| row.outline.block),
+            None => Some(file),
+        });
+    }
+    let page = blocks
+        .into_iter()
+        .filter_map(|block| form(&view, block).transpose());
+    let page = page.collect::<Result<Vec<Form>, _>>()?;
+    drop(view);
+    let (inputs, mut found) = (PlacementInputs::of(repair)?, Found::default());
+    found.look(repair, &page, &inputs)?;
+    let (alive, (usual, stay)) = (alive(repair), copies(repair));
+    let is_good =
+        |file, minion| alive.contains(&minion) && !repair.replicas.is_damaged(file, minion);
+    let mut used = page
+        .iter()
+        .filter(|one| one.row.state != BlockState::Collecting);
+    let lacks = used.any(|one| one.copies(is_good) < one.row.wants.copies(usual, stay));
+    let is_draining = inputs.for_copies.0.iter().any(|one| one.leaves);
+    {
+        let mut survey = repair.replicas.survey.lock();
+        let lacked = survey.last().is_some_and(|last| {
+            !last.under_replicated.is_empty() || last.unreadable_past.is_some()
+        });
+        if lacks || lacked || is_draining || found.has_queued {
+            survey.stir();
+        }
+    }
+    found.act(repair, &inputs).await
+}
+
+/// Reads a page, and while paging also the references of its blocks that lack copies.
+async fn preload_page(
+    repair: &Repair,
+    after: BlockId,
+    alive: BTreeSet<MinionId>,
+) -> Result<Vec<Form>, FsError> {
+    let (usual, stay) = copies(repair);
+    let read = move |reader: &Reader| {
+        let mut page = forms(&reader.view_tables(), after, PAGE)?;
+        if paging::is_active() {
+            let is_good = |_, minion| alive.contains(&minion);
+            let mut lacking = page
+                .iter()
+                .enumerate()
+                .filter(|(_, one)| one.copies(is_good) < one.row.wants.copies(usual, stay));
+            for (_, one) in lacking.by_ref().take(PAGING_PAGE) {
+                reader.is_used(one.block)?;
+            }
+            let rest = lacking.next().map(|(at, _)| at);
+            page.truncate(rest.unwrap_or(PAGE));
+        }
+        Ok(page)
+    };
+    paged::query(&repair.reader, read).await
+}
+
+/// Counts and plans the next page. Returns whether it has ended the round.
+async fn scan_page(repair: &Repair) -> Result<bool, FsError> {
+    let (began, applied, present) = (repair.now(), repair.reader.applied(), alive(repair));
+    let after = repair.replicas.survey.lock().after;
+    let mut page = preload_page(repair, after.unwrap_or(BlockId(0)), present).await?;
+    if repair.reader.applied() != applied {
+        page = forms(
+            &repair.reader.view_tables(),
+            after.unwrap_or(BlockId(0)),
+            page.len().max(1),
+        )?;
+    }
+    let (inputs, present, copies) = (PlacementInputs::of(repair)?, alive(repair), copies(repair));
+    let is_intact = repair.replicas.damaged.lock().is_empty();
+    let has_ended = {
+        let mut survey = repair.replicas.survey.lock();
+        if survey.after != after {
+            // A drain has begun the survey anew.
+            return Ok(false);
+        }
+        let alive = survey.alive(|| present);
+        let there = |file, minion| {
+            alive.contains(&minion) && (is_intact || !repair.replicas.is_damaged(file, minion))
+        };
+        let use_of = |block, good| match repair.reader.is_used(block) {
+            Ok(false) => Use::Nothing,
+            _ if good == 0 && repair.reader.is_present(block) == Ok(false) => Use::Past,
+            _ => Use::Present,
+        };
+        survey.page(&page, copies, there, use_of)
+    };
+    let mut found = Found::default();
+    let looked = found.look(repair, &page, &inputs);
+    repair
+        .replicas
+        .survey
+        .lock()
+        .spend((began, repair.now()), has_ended);
+    looked?;
+    found.act(repair, &inputs).await?;
+    Ok(has_ended)
+}

@@ -1,0 +1,110 @@
+//! Chooses the disk for a new block, and takes crawling disks out of that choice.
+//!
+//! A class or a slow disk only changes the order of preference, so neither causes a lack of space.
+
+use super::{catalog::Store, drive::Drive};
+use dfs_proto::{error::BlockError, extent::BLOCK_BYTES_MAX, id::BlockId};
+use std::sync::{Arc, atomic::Ordering};
+use tokio::time::Instant;
+
+/// Above this percentage, a fast disk is the writers' last choice.
+const FAST_PERCENT_MAX: u64 = 90;
+
+/// The disks that suit a new block.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Destination {
+    /// Fast ones first: for a writer.
+    Fast,
+    /// Slow ones first: for a copy or a shard.
+    Slow,
+    /// Only a slow one with ample room: for a block that leaves a fast disk.
+    OnlySlow,
+}
+
+/// Whether a block of `bytes` fits beside the blocks that are being written.
+fn is_ample(drive: &Drive, bytes: u32) -> bool {
+    let coming = drive.load.writers() as u64 * u64::from(BLOCK_BYTES_MAX);
+    drive.room().1 >= coming + u64::from(bytes)
+}
+
+impl Store {
+    /// The disks that may take a block of `bytes` from a fast disk.
+    pub(crate) fn slow_drives(&self, bytes: u32) -> Vec<Arc<Drive>> {
+        let mut all = self.drives();
+        all.retain(|one| {
+            one.takes_new() && !one.is_fast() && !one.crawls() && is_ample(one, bytes)
+        });
+        all
+    }
+
+    /// Chooses among the least busy disks of the best kind, in proportion to their free space.
+    /// `occupy` adds the block to the disk's load before the next choice.
+    pub(super) fn choose<T>(
+        &self,
+        (id, bytes): (BlockId, u32),
+        destination: Destination,
+        occupy: impl FnOnce(Arc<Drive>) -> T,
+    ) -> Result<T, BlockError> {
+        let _alone = self.choosing.lock();
+        let mut open = match destination {
+            Destination::OnlySlow => self.slow_drives(bytes),
+            Destination::Fast | Destination::Slow => self.drives(),
+        };
+        open.retain(|drive| drive.takes_new());
+        let rank = |drive: &Arc<Drive>| {
+            let class = match (destination, drive.is_fast()) {
+                (Destination::Fast, true) if drive.percent_used() > FAST_PERCENT_MAX => 2,
+                (_, is_fast) => u8::from(is_fast != (destination == Destination::Fast)),
+            };
+            (drive.crawls(), class, drive.load.writers())
+        };
+        let ample = open.iter().filter(|drive| is_ample(drive, bytes));
+        let ranked = Vec::from_iter(ample.map(|drive| (rank(drive), drive)));
+        let best = ranked.iter().map(|(rank, _)| *rank).min();
+        let tied = ranked.iter().filter(|(rank, _)| Some(*rank) == best);
+        let chosen = in_turn(&Vec::from_iter(tied.map(|(_, drive)| *drive)))
+            .or_else(|| open.iter().max_by_key(|drive| drive.room().1));
+        let chosen = chosen.cloned().ok_or_else(|| self.no_drive(id))?;
+        Ok(occupy(chosen))
+    }
+
+    fn no_drive(&self, id: BlockId) -> BlockError {
+        match self.require_started() {
+            Err(error) => error,
+            Ok(()) if self.drives().iter().all(|drive| drive.failed().is_some()) => {
+                BlockError::DiskFailed(id)
+            }
+            Ok(()) => BlockError::Full,
+        }
+    }
+
+    /// Compares each disk with the others of its class.
+    pub(crate) fn judge_speeds(&self) {
+        let (now, mut drives) = (Instant::now(), self.drives());
+        drives.retain(|drive| drive.failed().is_none());
+        for drive in &drives {
+            let is_neighbour =
+                |other: &&Arc<Drive>| other.id != drive.id && other.is_fast() == drive.is_fast();
+            let others = drives.iter().filter(is_neighbour);
+            let others = others.filter_map(|other| Some(other.speed.reading(now)?.unit_time));
+            let own = drive.speed.reading(now);
+            drive.set_crawling(own.is_some_and(|own| own.crawls_beside(others.collect())));
+        }
+    }
+}
+
+/// Smooth weighted round robin: each disk earns its free MiB, and the richest one pays for all.
+fn in_turn<'a>(drives: &[&'a Arc<Drive>]) -> Option<&'a Arc<Drive>> {
+    let mut total = 0;
+    let earned = drives.iter().map(|drive| {
+        let weight = (drive.room().1 >> 20).cast_signed() + 1;
+        total += weight;
+        (
+            drive.credit.fetch_add(weight, Ordering::Relaxed) + weight,
+            *drive,
+        )
+    });
+    let (_, richest) = earned.max_by_key(|(credit, _)| *credit)?;
+    richest.credit.fetch_sub(total, Ordering::Relaxed);
+    Some(richest)
+}
