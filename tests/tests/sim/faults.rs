@@ -274,9 +274,10 @@ impl Faults {
 
     /// Lets another program take all of a disk but `left` bytes.
     fn fill(&mut self, place: Place, left: u64, length: Duration) {
-        let disk = &self.world.machine(place).disk;
-        if let Ok(space) = disk.space() {
-            disk.set_capacity(space.total - space.free.saturating_sub(left));
+        for disk in self.world.machine(place).disks() {
+            if let Ok(space) = disk.space() {
+                disk.set_capacity(space.total - space.free.saturating_sub(left));
+            }
         }
         tracing::info!(target: "sim", ?place, ?length, "disk filled");
         self.later(length, Undo::EmptyDisk(place, self.world.elapsed()));
@@ -411,7 +412,7 @@ impl Faults {
     }
 
     fn rot(&mut self) {
-        let disk = &self.world.machine(self.victim).disk;
+        let disk = self.world.machine(self.victim).any_disk();
         let files = disk.list("blocks").unwrap_or_default();
         if files.is_empty() {
             return;
@@ -435,18 +436,18 @@ impl Faults {
     /// a power cut was never guaranteed, and cannot be repaired.
     fn is_elsewhere(&self, name: &str, at: u64) -> bool {
         let others = self.world.machines.iter();
-        let mut others = others.filter(|m| m.place != self.victim);
+        let others = others.filter(|m| m.place != self.victim);
         // A shard has no twin. Two others of its stripe show that it is not the last of a dropped one.
         if let Some(stripe) = name
             .strip_prefix("blocks/")
             .filter(|id| id.starts_with('8'))
             .and_then(|id| id.get(..14))
         {
-            let files = others.flat_map(|other| other.disk.list("blocks").unwrap_or_default());
+            let files = others.flat_map(|other| other.block_files());
             return files.filter(|file| file.starts_with(stripe)).count() >= 2;
         }
-        others.any(|other| {
-            let len = other.disk.open(name).and_then(|file| file.len());
+        others.flat_map(|other| other.disks()).any(|disk| {
+            let len = disk.open(name).and_then(|file| file.len());
             len.is_ok_and(|len| len > at)
         })
     }
@@ -459,7 +460,7 @@ impl Faults {
             Fault::Error,
             Fault::Full,
         ][below(5)];
-        let disk = &self.world.machine(self.victim).disk;
+        let disk = self.world.machine(self.victim).any_disk();
         disk.fail_after(below(20) as u64, fault);
         tracing::info!(target: "sim", victim = ?self.victim, ?fault, "a disk will fail");
         let length = ms(10_000);
@@ -512,7 +513,10 @@ impl Faults {
             Undo::RestoreLink(client) => distance::set(sim.lookup(client.name()), None),
             Undo::RepairDisk(place) => {
                 self.world.trouble(place);
-                self.world.machine(place).disk.clear_faults();
+                self.world
+                    .machine(place)
+                    .disks()
+                    .for_each(|disk| disk.clear_faults());
                 // The minion may have taken the disk out of service. A restart probes it again.
                 if place == self.victim && !self.down.contains(&place) {
                     self.kill(sim, place, Crash::Kill);
@@ -524,7 +528,10 @@ impl Faults {
                     self.world.shared().excuse_full_disk(since);
                 }
                 self.world.trouble(place);
-                self.world.machine(place).disk.set_capacity(DISK_BYTES);
+                self.world
+                    .machine(place)
+                    .disks()
+                    .for_each(|disk| disk.set_capacity(DISK_BYTES));
             }
             Undo::StopClone => {
                 sim.crash(Place::Clone.name());

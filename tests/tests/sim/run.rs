@@ -276,7 +276,13 @@ impl Run {
             self.world.book().violated(wrong);
         }
         debug_assert!(ended.is_some() || !self.world.book().violations.is_empty());
-        let disks: u64 = self.world.machines.iter().map(|m| m.disk.changes()).sum();
+        let disks: u64 = self
+            .world
+            .machines
+            .iter()
+            .flat_map(|m| m.disks())
+            .map(|disk| disk.changes())
+            .sum();
         let book = self.world.book();
         Report {
             violations: [&book.late_violations[..], &book.violations].concat(),

@@ -114,8 +114,49 @@ pub(crate) struct Machine {
     pub(crate) place: Place,
     /// Its disk.
     pub(crate) disk: Arc<SimulatedDisk>,
+    /// A minion's further disks, whose class is slow.
+    hard_disks: Vec<Arc<SimulatedDisk>>,
     /// Its clock.
     pub(crate) clock: MachineClock,
+}
+
+impl Machine {
+    fn new(place: Place) -> Machine {
+        let disk = || SimulatedDisk::new(machine::roll(), DISK_BYTES);
+        let more = if matches!(place, Place::Minion(_)) {
+            2
+        } else {
+            0
+        };
+        let hard_disks = Vec::from_iter((0..more).map(|_| disk()));
+        for disk in &hard_disks {
+            dfs_host::disk::replace(&**disk, "class", "class.new", &[b"slow"]).expect("is empty");
+        }
+        Machine {
+            place,
+            disk: disk(),
+            hard_disks,
+            clock: MachineClock::default(),
+        }
+    }
+
+    /// All its disks.
+    pub(crate) fn disks(&self) -> impl Iterator<Item = &Arc<SimulatedDisk>> {
+        [&self.disk].into_iter().chain(&self.hard_disks)
+    }
+
+    /// One of its disks, at random.
+    pub(crate) fn any_disk(&self) -> &SimulatedDisk {
+        let number = below(self.disks().count());
+        self.disks().nth(number).expect("below their number")
+    }
+
+    /// The names in the block folders of its readable disks.
+    pub(crate) fn block_files(&self) -> Vec<String> {
+        self.disks()
+            .flat_map(|disk| disk.list("blocks").unwrap_or_default())
+            .collect()
+    }
 }
 
 /// The cluster's state that survives all processes.
@@ -158,11 +199,7 @@ impl World {
             .chain((1..=minions).map(Place::Minion))
             // One extra client is the final verifier.
             .chain((1..=clients + 1).map(Place::Client));
-        let machine = |place| Machine {
-            place,
-            disk: SimulatedDisk::new(machine::roll(), DISK_BYTES),
-            clock: MachineClock::default(),
-        };
+        let machine = Machine::new;
         Rc::new(World {
             journals: RefCell::default(),
             machines: places.map(machine).collect(),
@@ -338,7 +375,7 @@ impl World {
 
     /// Applies a crash to a machine's disk. Its process must be dead already.
     pub(crate) fn crash(&self, place: Place, how: Crash) {
-        self.machine(place).disk.crash(how);
+        self.machine(place).disks().for_each(|disk| disk.crash(how));
         self.masters.note_ended(place);
     }
 
@@ -360,10 +397,12 @@ impl World {
         settings.host = Some(format!("host-{number}"));
         // A crash between the first registration and the marker leaves a known disk empty.
         settings.accept_new_disks = true;
-        let disks = vec![DataDisk {
-            path: format!("the disk of {}", machine.place.name()),
-            disk: Arc::clone(&machine.disk) as _,
-        }];
+        // The reserve counts as used, so these minions move each sealed block to a hard disk.
+        settings.reserve = number.is_multiple_of(2).then_some(DISK_BYTES / 10 * 8);
+        let disks = Vec::from_iter(machine.disks().enumerate().map(|(index, disk)| DataDisk {
+            path: format!("disk {index} of {}", machine.place.name()),
+            disk: Arc::clone(disk) as _,
+        }));
         let (clock, life) = (Arc::new(machine.clock.clone()), CancellationToken::new());
         let seed = machine::roll();
         let started = dfs_minion::daemon::start_on_disks(settings, disks, clock, seed, life);

@@ -7,7 +7,6 @@ use crate::{
     invariants::copies,
     world::{Place, World},
 };
-use dfs_host::disk::Disk;
 use dfs_proto::wire::within;
 use std::collections::BTreeSet;
 
@@ -22,8 +21,7 @@ pub(crate) async fn look(world: &World, minions: usize) -> Result<String, String
         .map(|record| format!("{:016x}", record.block.0))
         .collect();
     for number in 1..=minions {
-        let disk = &world.machine(Place::Minion(number)).disk;
-        let files = disk.list("blocks").map_err(|error| error.to_string())?;
+        let files = world.machine(Place::Minion(number)).block_files();
         let unknown = files
             .iter()
             .find(|file| !known.contains(&file[..16.min(file.len())]));

@@ -5,7 +5,6 @@ use crate::{
     invariants::copies::{self, PATIENCE},
     world::{Place, World},
 };
-use dfs_host::disk::Disk;
 use dfs_meta::cold::{forms, stripes};
 use dfs_proto::{
     cold::StripeId,
@@ -49,9 +48,9 @@ pub(crate) fn step(world: &World) {
         return;
     };
     drop(view);
-    let disks = (1..=world.minions())
-        .map(|number| world.machine(Place::Minion(number)).disk.list("blocks"));
-    let disks = Vec::from_iter(disks.flatten());
+    let disks =
+        (1..=world.minions()).map(|number| world.machine(Place::Minion(number)).block_files());
+    let disks = Vec::from_iter(disks);
     let holders = |file: BlockId| {
         disks
             .iter()
