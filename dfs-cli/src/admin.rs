@@ -11,17 +11,14 @@ use crate::{
     place::{self, Masters, Place},
     text::printable,
 };
-use dfs_proto::service::{Hindrances, User};
 use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
-    id::InodeId,
-    service::{AdminClient, GroupStatus, POLICIES_PER_ANSWER_MAX, PolicyStatus, Status},
+    id::{InodeId, MinionId},
+    service::{AdminClient, Condition, Fleet, GroupStatus, Hindrances, LastCopies, MachineStatus},
+    service::{POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
+    service::{Status, User},
     wire::{Address, Client, GROUP_REVISION, Keyring, Revised, within},
-};
-use dfs_proto::{
-    id::MinionId,
-    service::{Condition, Fleet, LastCopies, MachineStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
     wire::{DISKS_REVISION, MACHINES_REVISION, SIZE_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
@@ -218,14 +215,9 @@ impl Admin {
         Ok(Some(group))
     }
 
-    /// The notes on the disks, each with its minion and path. An earlier build has none.
-    pub(crate) async fn disk_notes(
-        &self,
-    ) -> Result<Vec<(MinionId, String, dfs_proto::minion::DiskNote)>, Failure> {
-        match self.revision >= DISKS_REVISION {
-            true => ask!(self, "the disks", disk_notes()).await,
-            false => Ok(Vec::new()),
-        }
+    /// Whether the leader has the calls of revision 11.
+    pub(crate) fn has_disk_notes(&self) -> bool {
+        self.revision >= DISKS_REVISION
     }
 
     /// Rejects the calls of revision 4 for an earlier master, which would close the link.

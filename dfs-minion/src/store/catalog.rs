@@ -1,21 +1,11 @@
 //! The block catalog: maps ids to local replicas.
 
-use super::{
-    block::Block,
-    choice::Destination,
-    drive::Drive,
-    load::REQUEST_TERM,
-    opened::OpenFiles,
-    read::Buffers,
-    write::{Accepted, bounds},
-};
+use super::{block::Block, drive::Drive, opened::OpenFiles, read::Buffers};
 use crate::{format::BlockHeader, metrics::Metrics, pace::Pace};
-use bytes::Bytes;
 use dfs_host::clock::Clock;
 use dfs_proto::{
-    block::{Piece, ReplicaState},
+    block::ReplicaState,
     error::BlockError,
-    extent::BLOCK_BYTES_MAX,
     id::{BlockId, FilesystemId, SessionId},
     minion::REPORT_PAGE_MAX,
 };
@@ -34,9 +24,6 @@ use tokio::sync::{oneshot, watch};
 /// Maximum block ids remembered as barred from creation. After an id is evicted, only the master
 /// rejects the block, at commit.
 const REFUSED_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("not zero");
-
-/// The writer of a block with less room than this is about to begin another.
-const STREAM_END_BYTES: u32 = 1 << 20;
 
 /// The drives, in the order of their addition.
 pub(crate) type Drives = Arc<RwLock<Vec<Arc<Drive>>>>;
@@ -65,7 +52,7 @@ pub(crate) struct Store {
     /// Incoming copies that may still be installed.
     pub(super) incoming: Mutex<HashMap<BlockId, Arc<Block>>>,
     pub(super) blocks: RwLock<HashMap<BlockId, Arc<Block>>>,
-    refused: Mutex<LruCache<BlockId, ()>>,
+    pub(super) refused: Mutex<LruCache<BlockId, ()>>,
     /// Whether a shard is or was here.
     pub(super) has_shards: AtomicBool,
     pub(super) filesystem: OnceLock<FilesystemId>,
@@ -203,32 +190,6 @@ impl Store {
             .collect()
     }
 
-    /// Accepts an append at the end of its block. An append at offset 0 creates the block.
-    pub(crate) fn accept(
-        &self,
-        id: BlockId,
-        session: SessionId,
-        pieces: &[Piece],
-        bytes: &Bytes,
-        sync: bool,
-    ) -> Result<(Arc<Block>, Accepted), BlockError> {
-        let header = self.header(id, session)?;
-        let block = match self.block(id).filter(|block| !block.is_gone()) {
-            Some(block) => block,
-            None => {
-                if bounds(pieces).0 > 0 {
-                    self.require_started()?;
-                }
-                self.make(id, session)?
-            }
-        };
-        let continues = bounds(pieces).1 <= BLOCK_BYTES_MAX - STREAM_END_BYTES;
-        block.drive.load.note_stream(id, continues);
-        block.drive.load.note_use(REQUEST_TERM);
-        let accepted = block.accept(session, &header, pieces, bytes, sync);
-        Ok((Arc::clone(&block), accepted?))
-    }
-
     /// Builds the file header of a new block.
     pub(super) fn header(
         &self,
@@ -242,23 +203,6 @@ impl Store {
             session,
             created: self.clock.wall(),
         })
-    }
-
-    fn make(&self, id: BlockId, session: SessionId) -> Result<Arc<Block>, BlockError> {
-        if self.refused.lock().contains(&id) {
-            return Err(BlockError::Fenced(session));
-        }
-        let drive = self.choose((id, BLOCK_BYTES_MAX), Destination::Fast, |drive| {
-            drive.load.note_stream(id, true);
-            drive
-        })?;
-        let fresh = Arc::new(Block::unmade(id, drive, session));
-        let mut blocks = self.blocks.write();
-        let block = blocks.entry(id).or_insert_with(|| Arc::clone(&fresh));
-        if block.is_gone() {
-            *block = fresh;
-        }
-        Ok(Arc::clone(block))
     }
 
     /// Bars a block from creation, because its writer is fenced or it was dropped.

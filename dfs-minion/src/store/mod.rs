@@ -2,6 +2,7 @@
 //!
 //! [`Store`] is the facade and maps blocks to drives. Each block holds its own state.
 
+mod accept;
 mod attach;
 mod block;
 mod burst;

@@ -151,7 +151,7 @@ mod tests {
         };
         let bytes = encode(DiskId(1), BlockId(0x2a), entry);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "GOLDEN");
+        assert_eq!(hex, "2a000000000000000302000005040000060000007264a601");
         assert_eq!(decode(DiskId(1), &bytes), Some((BlockId(0x2a), entry)));
         assert_eq!(decode(DiskId(2), &bytes), None, "another disk's list");
     }

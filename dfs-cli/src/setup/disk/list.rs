@@ -1,7 +1,7 @@
 //! `dfs disk list`: the disks of all minions, as of their last heartbeats.
 
 use crate::{
-    admin::Admin,
+    admin::{Admin, ask},
     args,
     failure::Failure,
     setup::speak_for_minion,
@@ -42,7 +42,10 @@ pub(super) async fn list(args: &args::DiskList, out: &mut dyn Write) -> Result<(
         let name = admin.machine(typed).await?.name;
         minions.retain(|one| one.host == name);
     }
-    let notes = admin.disk_notes().await?;
+    let notes = match admin.has_disk_notes() {
+        true => ask!(admin, "the disks", disk_notes()).await?,
+        false => Vec::new(),
+    };
     let note = |one: &MinionStatus, disk: &DiskState| {
         let own = notes
             .iter()

@@ -102,7 +102,8 @@ fn a_power_cut_during_a_punch_leaves_the_old_or_the_new_holes() {
         let mut carried_out = 0;
         let seeds = if dfs_hostile::long() { 60 } else { 12 };
         for seed in 0..seeds {
-            for call in 1..8 {
+            // The first two calls take the block off the list of sealed blocks.
+            for call in 1..10 {
                 let mut world = sealed(seed * 100 + call).await;
                 let first = vec![(0, PIECE * 5)];
                 world
