@@ -82,6 +82,15 @@ impl Member {
         working.map(|d| d.bytes_free).max().unwrap_or(0)
     }
 
+    /// Whether it has a disk that is starting, and none that can take a block yet.
+    fn is_starting(&self) -> bool {
+        let working = self.disks.iter().filter(|d| d.failed.is_none());
+        let mut notes = working
+            .filter_map(|d| self.disk_notes.get(&d.disk))
+            .peekable();
+        notes.peek().is_some() && notes.all(|note| note.is_starting)
+    }
+
     /// The number of working disks.
     pub fn working_disks(&self) -> usize {
         self.disks.iter().filter(|d| d.failed.is_none()).count()
@@ -313,7 +322,10 @@ impl Roster {
             rack: member.registration.rack.clone(),
             free: member.largest_free(),
             weight: member.free(),
-            liveness: member.liveness,
+            liveness: match member.liveness {
+                Liveness::Alive if member.is_starting() => Liveness::Suspect,
+                liveness => liveness,
+            },
         };
         let stay = self.iter().filter(|(_, member)| !member.drains);
         stay.map(candidate).collect()
