@@ -51,7 +51,8 @@ fn note(drive: &Drive) -> DiskNote {
     DiskNote {
         is_fast: drive.is_fast(),
         is_starting: drive.is_starting(),
-        crawls: drive.crawls(),
+        // A drain is the remedy.
+        crawls: drive.crawls() && !drive.drains(),
         hangs: drive.longest_write() >= Some(HANG_MIN),
     }
 }

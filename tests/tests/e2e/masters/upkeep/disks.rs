@@ -122,6 +122,44 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_slow_disk_is_named_alone_and_delays_no_start_of_the_other() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        a.ok(&format!("{WRITE}; dfs disk add var/lib/dfs/minion --slow"));
+        add_disk(&a, "sick", "1G", "--fast");
+        a.until("dfs disk list | grep 'fast .*/sick/'");
+        a.ok("head -c 70M /dev/zero > mnt/dfs/large; sync mnt/dfs/large; ls sick/dfs/blocks | grep .");
+        // A folder in the place of the probe keeps the disk from recovering.
+        a.ok("dfs disk add sick/dfs --slow; mkdir sick/dfs/probe
+              fsfreeze -f sick; trap 'fsfreeze -u sick' EXIT
+              (seq 9999 >> mnt/dfs/large; sync mnt/dfs/large) &> /dev/null &
+              timeout 50 sh -c 'until dfs disk list | grep crawls.*/sick/; do sleep 0.2; done'");
+        a.ok(&format!(
+            "{} --wait",
+            printed(&a, kind::DISK_SLOW, "/sick/dfs")
+        ));
+        until_ended(&a, kind::DISK_SLOW);
+
+        kill(&a, "minion");
+        // A lease makes the opening of the list wait.
+        let lease = a.start(
+            "touch sick/dfs/sealed; exec python3 -c 'import fcntl, signal
+signal.signal(signal.SIGIO, signal.SIG_IGN)
+file = open(\"sick/dfs/sealed\", \"r+\")
+fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+open(\"leased\", \"w\")
+signal.pause()'",
+        );
+        a.until("test -e leased");
+        start(&a, "minion");
+        let list = printed(&a, kind::DISK_STARTING, "disk list");
+        a.ok(&format!("{list} | grep starting.*/sick/; {READ}; {WRITE}"));
+        drop(lease);
+        until_ended(&a, kind::DISK_STARTING);
+        a.until("dfs check");
+    }
+
+    #[test]
     fn nothing_is_written_below_a_bare_mount_point() {
         let (_machines, [a]) = Machines::named(["a"]);
         one_master(&[&a]);
