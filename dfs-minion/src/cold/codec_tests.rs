@@ -164,7 +164,7 @@ fn the_bytes_of_a_shard_stay() {
     );
     assert_eq!(
         (outline.length, outline.hole_bytes, outline.shape.parity),
-        (170, 42, 2)
+        (170, 0, 2)
     );
     assert_eq!(
         manifest.sums,
