@@ -7,7 +7,13 @@ use dfs_proto::{
     wire::{Masters, Remembered},
 };
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// A hard disk that a program has used within this time gets each new mark.
+const AWAKE_FOR: Duration = Duration::from_secs(15);
+/// A new mark wakes a sleeping disk at most once in this time.
+const WAKING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Far more than the addresses of nine masters.
 const BYTES_MAX: usize = 8192;
@@ -30,20 +36,29 @@ pub(crate) fn load(store: &Store, ours: Option<FilesystemId>) -> Option<Remember
 
 /// Writes each membership to all disks, once the minion has `joined`. Never returns.
 ///
-/// A new mark goes only to the fast disks, or else to the first disk, so that hard disks can sleep.
+/// A new mark goes only to the fast disks, or else to one that is awake, so that hard disks can sleep.
 pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl Future) {
     joined.await;
-    let mut known = None;
+    let (mut known, mut saved) = (None, Instant::now());
     loop {
         let group = masters.changed(known.as_ref()).await;
         let warns = group.is_other_than(known.as_ref());
         let mut drives = store.drives();
         drives.retain(|drive| drive.failed().is_none() && (warns || !drive.crawls()));
-        match drives.iter().any(|drive| drive.is_fast()) {
-            _ if warns => {}
-            true => drives.retain(|drive| drive.is_fast()),
-            false => drives.truncate(1),
+        if !warns && drives.iter().any(|drive| drive.is_fast()) {
+            drives.retain(|drive| drive.is_fast());
+        } else if !warns {
+            let lately = Instant::now().checked_sub(AWAKE_FOR).unwrap_or(saved);
+            let awake = drives.iter().find(|drive| drive.load.is_used_since(lately));
+            let due = drives
+                .first()
+                .filter(|_| saved.elapsed() >= WAKING_INTERVAL);
+            let Some(drive) = awake.or(due).cloned() else {
+                continue;
+            };
+            drives = vec![drive];
         }
+        saved = Instant::now();
         for drive in &drives {
             let (drive, text) = (Arc::clone(drive), group.to_string());
             let _ = threads::blocking(move || {

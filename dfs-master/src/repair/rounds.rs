@@ -138,7 +138,8 @@ async fn preload_page(
 async fn scan_page(repair: &Repair) -> Result<bool, FsError> {
     let (began, applied, present) = (repair.now(), repair.reader.applied(), alive(repair));
     let after = repair.replicas.survey.lock().after;
-    let mut page = preload_page(repair, after.unwrap_or(BlockId(0)), present).await?;
+    let counting = repair.replicas.survey.lock().alive(|| present);
+    let mut page = preload_page(repair, after.unwrap_or(BlockId(0)), counting).await?;
     if repair.reader.applied() != applied {
         page = forms(
             &repair.reader.view_tables(),
