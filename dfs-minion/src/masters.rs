@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// A hard disk that a program has used within this time gets each new mark.
 const AWAKE_FOR: Duration = Duration::from_secs(15);
-/// A new mark wakes a sleeping disk at most once in this time.
+/// A single log entry, such as an idle mount's last close, wakes a sleeping disk only after this time.
 const WAKING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Far more than the addresses of nine masters.
@@ -36,10 +36,10 @@ pub(crate) fn load(store: &Store, ours: Option<FilesystemId>) -> Option<Remember
 
 /// Writes each membership to all disks, once the minion has `joined`. Never returns.
 ///
-/// A new mark goes only to the fast disks, or else to one that is awake, so that hard disks can sleep.
+/// A new mark goes only to the fast disks, or else to one hard disk, so that the others can sleep.
 pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl Future) {
     joined.await;
-    let (mut known, mut saved) = (None, Instant::now());
+    let (mut known, mut saved) = (None::<Remembered>, Instant::now());
     loop {
         let group = masters.changed(known.as_ref()).await;
         let warns = group.is_other_than(known.as_ref());
@@ -48,6 +48,8 @@ pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl F
         if !warns && drives.iter().any(|drive| drive.is_fast()) {
             drives.retain(|drive| drive.is_fast());
         } else if !warns {
+            let is_lone =
+                known.as_ref().map(|known| known.version().2 + 1) == Some(group.version().2);
             let lately = Instant::now().checked_sub(AWAKE_FOR).unwrap_or(saved);
             let awake = drives.iter().find(|drive| drive.load.is_used_since(lately));
             let due = drives

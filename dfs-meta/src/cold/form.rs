@@ -86,13 +86,20 @@ pub fn form(read: &impl Rows, block: BlockId) -> Result<Option<Form>, Damage> {
 /// A page of all blocks after `after`.
 pub fn forms(read: &impl Rows, after: BlockId, limit: usize) -> Result<Vec<Form>, Damage> {
     let range = KeyRange::after(all::blocks(), Key::Block(after));
-    let page = read.page(range, limit, |key, row| match key {
-        Key::Block(block) => (block, row),
+    let mut page = read.page(range, limit, |key, row| match key {
+        Key::Block(block) => Form {
+            block,
+            row,
+            stripe: None,
+        },
         _ => unreachable!("the range is of blocks"),
     })?;
-    page.into_iter()
-        .map(|(block, row)| Form::of(read, block, row))
-        .collect()
+    for form in &mut page {
+        if let Some(id) = form.row.stripe() {
+            form.stripe = read.row(id)?;
+        }
+    }
+    Ok(page)
 }
 
 /// A page of all stripes, from `from` on.

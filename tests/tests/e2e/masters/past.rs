@@ -40,7 +40,7 @@ fn await_marks(machine: &Machine) {
         // The first new mark may be of an earlier change.
         for _ in 0..2 {
             machine.ok(&format!(
-                "cp var/lib/dfs/{folder}/masters saved; sync $(mktemp -p mnt/dfs)"
+                "cp var/lib/dfs/{folder}/masters saved; sync $(mktemp -p mnt/dfs); sync $(mktemp -p mnt/dfs)"
             ));
             machine.until(&format!("! cmp saved var/lib/dfs/{folder}/masters"));
         }
