@@ -180,8 +180,7 @@ async fn start_on(
     let ended = task::spawn(async move {
         let ended = tokio::select! {
             () = scrubber.run() => Ok(()),
-            () = Arc::clone(&heartbeats.orders).drain_disks() => Ok(()),
-            () = Arc::clone(&heartbeats.orders).demote_blocks() => Ok(()),
+            () = Arc::clone(&heartbeats.orders).tend_disks() => Ok(()),
             () = follower.run() => Ok(()),
             () = renewer.run() => Ok(()),
             () = remembering => Ok(()),

@@ -54,7 +54,7 @@ pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl F
             let awake = drives.iter().find(|drive| drive.load.is_used_since(lately));
             let due = drives
                 .first()
-                .filter(|_| saved.elapsed() >= WAKING_INTERVAL);
+                .filter(|_| !is_lone || saved.elapsed() >= WAKING_INTERVAL);
             let Some(drive) = awake.or(due).cloned() else {
                 continue;
             };

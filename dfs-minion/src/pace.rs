@@ -5,7 +5,10 @@
 
 use parking_lot::Mutex;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 
 /// How long the minion counts as busy after a request.
 const BUSY_FOR: Duration = Duration::from_secs(1);
@@ -13,6 +16,10 @@ const BUSY_FOR: Duration = Duration::from_secs(1);
 const SAMPLE_BYTES_MIN: usize = 256 << 10;
 /// Slower transfers halve the estimate of the link's speed once in this time.
 const ESTIMATE_TERM: Duration = Duration::from_secs(5);
+
+/// The transfers in flight take about this long, so that none times out on a slow link.
+const FLIGHT_SECONDS: u64 = 4;
+const FLIGHT_BYTES_MIN: u64 = 2 << 20;
 
 /// The earliest start of the next piece of work. Callers are served in arrival order.
 #[derive(Default)]
@@ -42,6 +49,18 @@ pub(crate) struct Pace {
     /// The link's bytes per second, and the time of that estimate.
     link: Mutex<Option<(u64, Instant)>>,
     shared: Schedule,
+    /// The bytes that copies are fetching. A copy holds `admitting` while it waits for room.
+    flying: watch::Sender<u64>,
+    admitting: tokio::sync::Mutex<()>,
+}
+
+/// A transfer in flight.
+pub(crate) struct Flight<'a>(&'a Pace, u64);
+
+impl Drop for Flight<'_> {
+    fn drop(&mut self) {
+        self.0.flying.send_modify(|bytes| *bytes -= self.1);
+    }
 }
 
 fn is_recent(time: &Mutex<Option<Instant>>) -> bool {
@@ -84,6 +103,19 @@ impl Pace {
         if let Some((rate, _)) = link.filter(|_| self.is_busy() || is_recent(&self.busy_source)) {
             self.shared.wait(bytes, rate / 2).await;
         }
+    }
+
+    /// Waits until the link has room for another transfer of a copy.
+    pub(crate) async fn admit(&self, bytes: u32) -> Flight<'_> {
+        let (_turn, bytes) = (self.admitting.lock().await, u64::from(bytes));
+        let fits = |flying: &u64| {
+            let rate = self.link.lock().map_or(0, |(rate, _)| rate);
+            *flying < FLIGHT_BYTES_MIN.max(rate.saturating_mul(FLIGHT_SECONDS))
+        };
+        // The sender outlives this call.
+        let _ = self.flying.subscribe().wait_for(fits).await;
+        self.flying.send_modify(|flying| *flying += bytes);
+        Flight(self, bytes)
     }
 
     /// Records the time that a transfer has spent on the network.
@@ -130,6 +162,16 @@ mod tests {
         assert_eq!(moved(&Pace::default(), false).await, 1000);
         assert!((490..=510).contains(&moved(&Pace::default(), true).await));
         assert!((79..=82).contains(&moved(&Pace::new(Some(8 << 20)), false).await));
+    }
+
+    #[test]
+    fn a_slow_link_carries_few_transfers_at_once() {
+        for (millis, expected) in [(5000, 2), (1000, 4), (1, 48)] {
+            let pace = Pace::default();
+            pace.note_transfer(MIB, Duration::from_millis(millis));
+            let admit = |_| futures::FutureExt::now_or_never(pace.admit(1 << 20));
+            assert_eq!(Vec::from_iter((0..48).filter_map(admit)).len(), expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]

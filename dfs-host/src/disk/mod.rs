@@ -63,6 +63,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Names of the files in a folder (`""` for the directory itself), without the folder, sorted.
     fn list(&self, folder: &str) -> io::Result<Vec<String>>;
 
+    /// Like [`Disk::list`], for a large folder. Calls `progress` as the names arrive.
+    fn list_slowly(&self, folder: &str, _progress: &dyn Fn()) -> io::Result<Vec<String>> {
+        self.list(folder)
+    }
+
     /// Makes creations, renames and removals in a folder (`""` for the directory itself) durable.
     fn sync_folder(&self, folder: &str) -> io::Result<()>;
 

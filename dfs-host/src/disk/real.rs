@@ -132,10 +132,15 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
+        self.list_slowly(folder, &|| {})
+    }
+
+    fn list_slowly(&self, folder: &str, progress: &dyn Fn()) -> io::Result<Vec<String>> {
         let path = self.path(folder)?;
         let mut names = Vec::new();
         for entry in fs::read_dir(&path).map_err(named("list", &path))? {
             let entry = entry.map_err(named("list", &path))?;
+            progress();
             if entry.file_type().map_err(named("list", &path))?.is_file() {
                 // Skip names that are not UTF-8: no daemon creates them.
                 names.extend(entry.file_name().into_string());

@@ -90,7 +90,8 @@ pub(super) fn disks(store: &Store) -> Vec<DiskState> {
             bytes_total,
             bytes_free,
             bytes_used,
-            blocks,
+            // A disk that is still starting must not pass for empty.
+            blocks: blocks.max(drive.is_starting().into()),
             failed: drive.failed().map(str::to_owned),
         }
     };

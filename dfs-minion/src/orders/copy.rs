@@ -9,7 +9,7 @@
 use crate::{
     append::{Appender, expected},
     fetch::fetch,
-    store::{Block, Depth, Destination, Store, Ticket, Work},
+    store::{Block, Depth, Destination, Store, Work},
 };
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{
@@ -21,6 +21,7 @@ use dfs_proto::{
     service::{BlockBytes, GivenUp, MinionClient},
     wire::{Address, ExpectedMinion, Revised, within},
 };
+use futures::future::OptionFuture;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -77,6 +78,10 @@ pub(crate) struct Target {
 
 /// The origin of a copy's bytes.
 pub(super) trait Source {
+    fn is_remote(&self) -> bool {
+        true
+    }
+
     async fn given_up(&mut self) -> Result<GivenUp, CopyError>;
 
     /// Reads the whole pieces that cover `[at, end)`. Returns `None` if the source has punched them.
@@ -89,6 +94,10 @@ pub(super) type Pieces = (Vec<Piece>, Bytes);
 struct Local<'a>(&'a Arc<Store>, BlockId);
 
 impl Source for Local<'_> {
+    fn is_remote(&self) -> bool {
+        false
+    }
+
     async fn given_up(&mut self) -> Result<GivenUp, CopyError> {
         Ok(self.0.given_up(self.1).await?)
     }
@@ -166,12 +175,11 @@ pub(super) async fn fill(
     target: &Target,
     mut sources: impl Source,
 ) -> Result<ReplicaState, CopyError> {
-    let (copy, mut ticket) = store.begin_copy(
+    let (copy, counted) = store.begin_copy(
         (target.block, target.length),
         target.session,
-        (target.destination, target.work),
+        target.destination,
     )?;
-    ticket.wait().await;
     let mut given_up = sources.given_up().await?;
     let (mut at, mut batch, mut written, mut gathered) = (0, BATCH_BYTES, 0, Vec::new());
     while at < target.length {
@@ -180,6 +188,8 @@ pub(super) async fn fill(
             Next::There(end) => {
                 let end = end.min(at + batch);
                 store.pace.turn((end - at) as usize).await;
+                let admitting = sources.is_remote().then(|| store.pace.admit(end - at));
+                let _admitted = OptionFuture::from(admitting).await;
                 match sources.read(at, end, target.length).await {
                     // Retry a smaller range: each source may lack a different part, or the pieces
                     // may not fit one reply.
@@ -208,18 +218,11 @@ pub(super) async fn fill(
         let is_enough = at - written >= copy.drive.burst_bytes().min(STEP_BYTES_MAX);
         if !is_shared || is_enough || at == target.length {
             let all = std::mem::take(&mut gathered);
-            write(
-                store,
-                (&copy, &mut ticket),
-                target,
-                all,
-                is_shared.then_some(at),
-            )
-            .await?;
+            write(store, &copy, target, all, (written, at), is_shared).await?;
             written = at;
         }
     }
-    drop(ticket);
+    drop(counted);
     match store
         .place_copy(&copy, target.length, given_up, target.work)
         .await
@@ -252,13 +255,14 @@ async fn intact_replica(
     Ok(Some(verified).filter(|there| !there.damaged))
 }
 
-/// Writes one step. Beside programs it is synced up to `sync_end`, so that its time is the disk's.
+/// Writes one step. Beside programs it is synced, so that its time is the disk's.
 async fn write(
     store: &Arc<Store>,
-    (copy, ticket): (&Arc<Block>, &mut Ticket),
+    copy: &Arc<Block>,
     target: &Target,
     gathered: Vec<Pieces>,
-    sync_end: Option<u32>,
+    (start, end): (u32, u32),
+    is_shared: bool,
 ) -> Result<(), BlockError> {
     let writing = async {
         for (pieces, bytes) in &gathered {
@@ -266,13 +270,19 @@ async fn write(
                 .append_to_copy(copy, target.session, pieces, bytes)
                 .await?;
         }
-        match sync_end {
-            Some(end) => copy.settled(copy.sync_to(end)?).await.map(drop),
-            None => Ok(()),
+        if is_shared {
+            return copy.settled(copy.sync_to(end)?).await.map(drop);
         }
+        copy.wait_for_disk(end).await;
+        Ok(())
     };
-    let written = tokio::time::timeout(WRITE_MAX, copy.drive.load.step_of(ticket, writing)).await;
-    written.map_err(|_| BlockError::Unavailable("the disk does not answer".to_owned()))?
+    let step = (target.work, end - start);
+    let written = copy.drive.load.write(step, async {
+        tokio::time::timeout(WRITE_MAX, writing).await
+    });
+    written
+        .await
+        .map_err(|_| BlockError::Unavailable("the disk does not answer".to_owned()))?
 }
 
 /// The kind of range at an offset, with its end.

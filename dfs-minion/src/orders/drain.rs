@@ -6,7 +6,10 @@
 use super::{COPY_MAX, Orders, RETRY, TIMEOUT, copy};
 use crate::store::{Destination, Drive};
 use dfs_proto::{error::BlockError, extent::BLOCK_BYTES_MAX, id::BlockId, minion::DrainObstacle};
-use futures::{StreamExt, future::join_all, stream};
+use futures::{
+    StreamExt,
+    stream::{self, FuturesUnordered},
+};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -16,46 +19,47 @@ const FAST_PERCENTS: (u64, u64) = (75, 70);
 const MOVES_AT_ONCE: usize = 4;
 /// The most blocks that leave a fast disk before its space is judged again.
 const DEMOTED_MAX: usize = 1024;
-/// The pause after such moves, in which a heartbeat measures the freed space.
-const MEASURING: Duration = Duration::from_secs(2);
+/// The further pause after such moves, in which a heartbeat measures the freed space.
+const MEASURING: Duration = Duration::from_secs(1);
 
 impl Orders {
-    /// Never returns.
-    pub(crate) async fn drain_disks(self: Arc<Self>) {
-        let mut rearranged = self.store.rearranged.subscribe();
+    /// Tends each disk by itself. Never returns.
+    pub(crate) async fn tend_disks(self: Arc<Self>) {
+        let (mut rearranged, mut known) = (self.store.rearranged.subscribe(), Vec::new());
+        let mut running = FuturesUnordered::new();
         loop {
-            let mut draining = self.store.drives();
-            draining.retain(|drive| drive.drains());
-            let drains = draining.iter().map(|drive| async {
-                let obstacle = self
-                    .relocate_all(drive, self.store.blocks_on(drive), Destination::Slow)
-                    .await;
-                *drive.obstacle.lock() = obstacle;
-            });
-            join_all(drains).await;
-            match draining.is_empty() {
-                true => drop(rearranged.changed().await),
-                false => sleep(RETRY).await,
+            let present = self.store.drives();
+            let is_new = |drive: &&Arc<Drive>| !known.iter().any(|other| Arc::ptr_eq(other, drive));
+            running.extend(
+                present
+                    .iter()
+                    .filter(is_new)
+                    .map(|drive| self.tend(Arc::clone(drive))),
+            );
+            known = present;
+            tokio::select! {
+                _ = rearranged.changed() => {}
+                Some(()) = running.next() => {}
             }
         }
     }
 
-    /// Keeps room for writers on the fast disks. Never returns.
-    pub(crate) async fn demote_blocks(self: Arc<Self>) {
-        loop {
-            let mut full = self.store.drives();
-            full.retain(|drive| {
-                drive.is_fast()
-                    && drive.failed().is_none()
-                    && drive.percent_used() >= FAST_PERCENTS.0
-            });
-            if !self.store.slow_drives(BLOCK_BYTES_MAX).is_empty() {
-                let moves = full.iter().map(|drive| {
-                    self.relocate_all(drive, self.oldest(drive), Destination::OnlySlow)
-                });
-                join_all(moves).await;
+    /// Empties a draining disk, and keeps room for writers on a fast one, until it is out of service.
+    async fn tend(&self, drive: Arc<Drive>) {
+        while drive.failed().is_none() {
+            if drive.drains() {
+                let blocks = self.store.blocks_on(&drive);
+                let obstacle = self.relocate_all(&drive, blocks, Destination::Slow).await;
+                *drive.obstacle.lock() = obstacle;
+            } else if drive.is_fast()
+                && drive.percent_used() >= FAST_PERCENTS.0
+                && !self.store.slow_drives(BLOCK_BYTES_MAX).is_empty()
+            {
+                self.relocate_all(&drive, self.oldest(&drive), Destination::OnlySlow)
+                    .await;
+                sleep(MEASURING).await;
             }
-            sleep(MEASURING).await;
+            sleep(RETRY).await;
         }
     }
 

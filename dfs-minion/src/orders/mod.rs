@@ -40,7 +40,7 @@ const UNDER_WAY_MAX: usize = 2048;
 /// Maximum orders that execute concurrently, excluding copies and compactions.
 const AT_ONCE: usize = 8;
 
-/// Timeout of a copy with its wait behind the others of its disk. Each step has its own, on silence.
+/// Timeout of a copy that shares its disk with others. Each step has its own, on silence.
 const COPY_MAX: Duration = BLOCK_COPY_MAX.saturating_mul(4);
 
 /// Timeout of one order. On expiry it is reported as failed, and the master decides.
@@ -139,7 +139,7 @@ impl Orders {
                 block
                     .drive
                     .load
-                    .step(Work::Move, self.execute(&order))
+                    .read((Work::Move, 0), self.execute(&order))
                     .await
             }
             _ => self.execute(&order).await,

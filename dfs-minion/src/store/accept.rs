@@ -4,7 +4,6 @@ use super::{
     block::Block,
     catalog::Store,
     choice::Destination,
-    load::REQUEST_TERM,
     write::{Accepted, bounds},
 };
 use bytes::Bytes;
@@ -41,7 +40,10 @@ impl Store {
         };
         let continues = bounds(pieces).1 <= BLOCK_BYTES_MAX - STREAM_END_BYTES;
         block.drive.load.note_stream(id, continues);
-        block.drive.load.note_use(REQUEST_TERM);
+        block
+            .drive
+            .load
+            .note_served(bounds(pieces).1.saturating_sub(bounds(pieces).0));
         let accepted = block.accept(session, &header, pieces, bytes, sync);
         Ok((Arc::clone(&block), accepted?))
     }

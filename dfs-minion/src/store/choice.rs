@@ -78,13 +78,13 @@ impl Store {
         }
     }
 
-    /// Compares each disk with the others of its class.
+    /// Compares each disk with the others of its class, and a fast one with the slow ones too.
     pub(crate) fn judge_speeds(&self) {
         let (now, mut drives) = (Instant::now(), self.drives());
         drives.retain(|drive| drive.failed().is_none());
         for drive in &drives {
             let is_neighbour =
-                |other: &&Arc<Drive>| other.id != drive.id && other.is_fast() == drive.is_fast();
+                |other: &&Arc<Drive>| other.id != drive.id && (drive.is_fast() || !other.is_fast());
             let others = drives.iter().filter(is_neighbour);
             let others = others.filter_map(|other| Some(other.speed.reading(now)?.unit_time));
             let own = drive.speed.reading(now);

@@ -121,6 +121,10 @@ fn the_file_decides_where_the_list_is_outdated() {
             shorter
         );
         assert_eq!(store.take_changed(9), [BLOCK]);
+        assert_eq!(
+            open_store(&world.disk).drives()[0].held(),
+            other.store.drives()[0].held()
+        );
         world.disk.remove(&file_name(BLOCK)).unwrap();
         assert_eq!(open_store(&world.disk).replicas(), []);
     });
@@ -192,7 +196,7 @@ fn a_class_or_a_crawling_disk_changes_the_choice_but_causes_no_lack_of_space() {
         ]);
         let (store, drives) = (&world.store, world.store.drives());
         write(&world, 1..5, true).await;
-        let copy = store.begin_copy((BLOCK, 10), SESSION, (Destination::Slow, Work::Repair));
+        let copy = store.begin_copy((BLOCK, 10), SESSION, Destination::Slow);
         assert!(!copy.unwrap().0.drive.is_fast());
         drives[0].note_full();
         drives[1].set_crawling(true);
@@ -204,7 +208,7 @@ fn a_class_or_a_crawling_disk_changes_the_choice_but_causes_no_lack_of_space() {
         drives[0].measure();
         let begin = |destination| {
             store
-                .begin_copy((BLOCK, 10), SESSION, (destination, Work::Move))
+                .begin_copy((BLOCK, 10), SESSION, destination)
                 .map(drop)
         };
         assert_eq!(begin(Destination::OnlySlow), Err(BlockError::Full));
@@ -240,11 +244,8 @@ fn a_power_cut_at_any_step_of_a_move_loses_nothing() {
             let (store, (pieces, bytes)) =
                 (&world.store, pieces_of(BLOCK, 0, &[PIECE; PIECES as usize]));
             let _: Result<(), BlockError> = async {
-                let (copy, _) = store.begin_copy(
-                    (BLOCK, LENGTH),
-                    SESSION,
-                    (Destination::OnlySlow, Work::Move),
-                )?;
+                let (copy, _) =
+                    store.begin_copy((BLOCK, LENGTH), SESSION, Destination::OnlySlow)?;
                 store
                     .append_to_copy(&copy, SESSION, &pieces, &bytes)
                     .await?;
@@ -262,4 +263,32 @@ fn a_power_cut_at_any_step_of_a_move_loses_nothing() {
         }
         assert!(ends[0] > 10 && ends[1] > 10, "{ends:?}");
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_may_take_long_but_not_hang() {
+    let drive = &on(&[disk_of("slow", GIB)]).store.drives()[0];
+    drive.set_starting(true);
+    for second in 0..400 {
+        if second < 300 {
+            drive.note_start_step();
+        }
+        drive.threads.submit(|| {}).unwrap();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        drive.watch();
+        assert_eq!(drive.failed().is_some(), second >= 359, "{second}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_only_ssd_is_judged_beside_the_hard_disks_but_not_the_reverse() {
+    for (classes, crawls) in [(["fast", "slow"], true), (["slow", "fast"], false)] {
+        let world = on(&classes.map(|class| disk_of(class, GIB)));
+        let (drives, now) = (world.store.drives(), tokio::time::Instant::now());
+        drives[0].speed.begin(now);
+        drives[1].speed.timed(1, || {});
+        tokio::time::advance(Duration::from_secs(6)).await;
+        world.store.judge_speeds();
+        assert_eq!(drives[0].crawls(), crawls);
+    }
 }

@@ -66,6 +66,8 @@ pub(crate) struct Drive {
     is_rotational: bool,
     is_fast: AtomicBool,
     is_starting: AtomicBool,
+    /// Counts the steps of its start.
+    started: AtomicU64,
     crawls: AtomicBool,
     /// The earliest time of the next probe. It is held during one.
     probing: Mutex<Instant>,
@@ -167,7 +169,7 @@ impl Drive {
         let threads = DiskThreads::start("disk", threads, panicked)?;
         let is_rotational = disk.is_rotational();
         Ok(Drive {
-            load: Load::default(),
+            load: Load::new(),
             speed: Speed::default(),
             sealed: Mutex::new(SealedList::new(id, Arc::clone(&disk))),
             credit: AtomicI64::new(0),
@@ -175,6 +177,7 @@ impl Drive {
             is_rotational,
             is_fast: AtomicBool::new(stated_fast(&*disk).unwrap_or(!is_rotational)),
             is_starting: AtomicBool::new(false),
+            started: AtomicU64::new(0),
             crawls: AtomicBool::new(false),
             probing: Mutex::new(Instant::now()),
             id,
@@ -260,6 +263,11 @@ impl Drive {
         self.is_starting.load(Ordering::Acquire) && self.failed().is_none()
     }
 
+    /// Records that its start advances.
+    pub(super) fn note_start_step(&self) {
+        self.started.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(super) fn set_starting(&self, is_starting: bool) {
         self.is_starting.store(is_starting, Ordering::Release);
     }
@@ -311,9 +319,10 @@ impl Drive {
         *next = began + began.elapsed().min(Duration::from_secs(6)) * 10;
     }
 
-    /// The bytes that a copy writes at once beside programs.
+    /// The bytes that all writers sync in one round, and so a copy beside them.
     pub(crate) fn burst_bytes(&self) -> u32 {
-        self.burst.bytes()
+        let streams = u32::try_from(self.load.streams()).unwrap_or(1);
+        self.burst.bytes().saturating_mul(streams.max(1))
     }
 
     /// Runs a write or a sync of so many units, for its speed and for [`Drive::longest_write`].
@@ -334,7 +343,11 @@ impl Drive {
     /// Takes a hung drive out of service. Called at each heartbeat, which also queues a job. A hung
     /// drive would stall requests and attract new blocks with its stale free space.
     pub(crate) fn watch(&self) {
-        let ended = self.threads.ended();
+        // The cache can answer the heartbeat's job while the start hangs.
+        let ended = match self.is_starting() {
+            true => self.started.load(Ordering::Relaxed),
+            false => self.threads.ended(),
+        };
         if self.watched.lock().is_silent(ended, Instant::now()) {
             self.fail("it does not answer");
         }

@@ -10,7 +10,7 @@ use super::{
     choice::Destination,
     drive::{BLOCKS, Drive, is_full},
     holes,
-    lane::{Ticket, Work},
+    lane::Work,
     opened::Opened,
     write::Accepted,
 };
@@ -28,18 +28,18 @@ use std::{
 
 impl Store {
     /// Starts a copy, preferring the drive of an existing replica if both fit. No other copy of the
-    /// block may be in progress. The ticket is for the drive's writing lane.
+    /// block may be in progress. The drive counts the copy while the second result lives.
     pub(crate) fn begin_copy(
         &self,
         (id, length): (BlockId, u32),
         session: SessionId,
-        (destination, work): (Destination, Work),
-    ) -> Result<(Arc<Block>, Ticket), BlockError> {
+        destination: Destination,
+    ) -> Result<(Arc<Block>, Arc<()>), BlockError> {
         let here = self
             .block(id)
             .filter(|block| !block.is_gone() && destination != Destination::OnlySlow);
-        let occupy = |drive: Arc<Drive>| (drive.load.queue_copy(work), drive);
-        let (ticket, drive) = match here {
+        let occupy = |drive: Arc<Drive>| (drive.load.begin_copy(), drive);
+        let (counted, drive) = match here {
             Some(here) if here.drive.has_room_beside(u64::from(length)) => {
                 occupy(Arc::clone(&here.drive))
             }
@@ -48,7 +48,7 @@ impl Store {
         let copy = Arc::new(Block::unmade(id, drive, session));
         copy.incoming.store(true, Ordering::Relaxed);
         self.incoming.lock().insert(id, Arc::clone(&copy));
-        Ok((copy, ticket))
+        Ok((copy, counted))
     }
 
     /// Appends the next pieces to a copy.
@@ -62,11 +62,7 @@ impl Store {
         let block = copy.id;
         let header = self.header(block, session)?;
         match copy.accept(session, &header, pieces, bytes, false)? {
-            Accepted::Queued(pending) => {
-                let written = copy.settled(pending).await?;
-                copy.wait_for_disk(written.length).await;
-                Ok(())
-            }
+            Accepted::Queued(pending) => copy.settled(pending).await.map(drop),
             Accepted::Early { length } => Err(BlockError::Gap { block, length }),
             Accepted::Repeat { accepted } => Err(BlockError::Conflict {
                 block,

@@ -38,7 +38,7 @@ async fn damaged(seed: u64) -> World {
 fn begin(world: &World) -> Result<Arc<Block>, BlockError> {
     let begun = world
         .store
-        .begin_copy((BLOCK, LENGTH), SESSION, (Destination::Slow, Work::Repair));
+        .begin_copy((BLOCK, LENGTH), SESSION, Destination::Slow);
     begun.map(|(copy, _)| copy)
 }
 

@@ -58,7 +58,7 @@ pub(super) struct Lane {
 }
 
 /// A place in a lane, and after [`Ticket::wait`] the lane itself.
-pub(crate) struct Ticket {
+pub(super) struct Ticket {
     lane: Arc<Lane>,
     key: (Instant, u64),
     work: Work,
@@ -78,17 +78,11 @@ impl Lane {
             holds: false,
         }
     }
-
-    /// The number of tickets.
-    pub(super) fn len(&self) -> usize {
-        let queue = self.queue.lock();
-        queue.waiting.len() + usize::from(queue.is_held)
-    }
 }
 
 impl Ticket {
     /// Waits until this ticket holds the lane, and any rest is over.
-    pub(crate) async fn wait(&mut self) {
+    pub(super) async fn wait(&mut self) {
         while !self.holds {
             let mut moved = pin!(self.lane.moved.notified());
             moved.as_mut().enable();
@@ -108,10 +102,14 @@ impl Ticket {
         }
     }
 
-    /// Starts a rest after a step that a program had to share the disk with.
-    pub(super) fn rest(&self, took: Duration) {
+    /// Starts a rest after a step beside programs. Their part of the step's time follows from the costs
+    /// of both, and shortens the rest.
+    pub(super) fn rest(&self, took: Duration, (own, beside): (u64, u64)) {
         let factor = if self.work == Work::Repair { 1 } else { 3 };
-        self.lane.queue.lock().rests_until = Some(Instant::now() + REST_MAX.min(took * factor));
+        let owed = u128::from((own * factor).saturating_sub(beside));
+        let nanos = took.as_nanos() * owed / u128::from(own + beside).max(1);
+        let rest = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        self.lane.queue.lock().rests_until = Some(Instant::now() + REST_MAX.min(rest));
     }
 }
 
@@ -144,7 +142,7 @@ mod tests {
                 }
                 sleep_until(Instant::now() + STEP).await;
                 if has_programs {
-                    ticket.rest(STEP);
+                    ticket.rest(STEP, (1, 0));
                 }
                 steps += 1;
             }
@@ -169,9 +167,9 @@ mod tests {
     async fn a_cancelled_ticket_frees_its_place() {
         let lane = Arc::<Lane>::default();
         let (first, mut second) = (lane.enter(Work::Repair), lane.enter(Work::Move));
-        assert_eq!(lane.len(), 2);
         tokio::join!(second.wait(), async { drop(first) });
         drop(second);
-        assert_eq!(lane.len(), 0);
+        let queue = lane.queue.lock();
+        assert!(queue.waiting.is_empty() && !queue.is_held);
     }
 }

@@ -117,6 +117,8 @@ impl Store {
             drop(state);
             if block.replica() != before {
                 self.changed.lock().insert(id);
+                // The next start measures the file, and lists it anew.
+                let _ = block.unlist();
             }
         }
         Ok(())

@@ -30,7 +30,7 @@ pub(crate) use block::{Block, Pending};
 pub(crate) use catalog::{Drives, Store, on_drive};
 pub(crate) use choice::Destination;
 pub(crate) use drive::{BLOCKS, DRAINING, Drive, is_full};
-pub(crate) use lane::{Ticket, Work};
+pub(crate) use lane::Work;
 pub(crate) use look::Depth;
 pub(crate) use read::READ_BYTES_MAX;
 pub(crate) use write::Accepted;

@@ -88,7 +88,11 @@ pub(super) fn blocks_of(
     filesystem: Option<FilesystemId>,
 ) -> io::Result<Vec<Block>> {
     drive.disk.create_folder(BLOCKS)?;
-    let names: BTreeSet<String> = drive.disk.list(BLOCKS)?.into_iter().collect();
+    let names: BTreeSet<String> = drive
+        .disk
+        .list_slowly(BLOCKS, &|| drive.note_start_step())?
+        .into_iter()
+        .collect();
     for name in names.iter().filter(|name| is_partial_copy(name)) {
         drive.disk.remove(&format!("{BLOCKS}/{name}"))?;
     }
@@ -143,6 +147,7 @@ fn examine_all(
         let mut found = Vec::new();
         while let Some(id) = ids.get(next.fetch_add(1, Ordering::Relaxed)) {
             found.extend(open_block(drive, *id, names, filesystem)?);
+            drive.note_start_step();
         }
         Ok(found)
     };
@@ -173,7 +178,7 @@ fn open_block(
 ) -> io::Result<Option<Block>> {
     let looked = drive.disk.open(&file_name(id)).and_then(|file| {
         let sidecar = Sidecar::look(&*drive.disk, id, names)?;
-        let found = examine(&*file, id, &sidecar)?;
+        let found = examine(drive, &*file, id, &sidecar)?;
         Ok((file, found, sidecar))
     });
     let (file, found, sidecar) = match looked {
@@ -217,7 +222,12 @@ fn open_block(
 }
 
 /// Determines a block's state from its file. The pieces of a sealed block are not read.
-fn examine(file: &dyn DiskFile, id: BlockId, sidecar: &Sidecar) -> io::Result<Found> {
+fn examine(
+    drive: &Drive,
+    file: &dyn DiskFile,
+    id: BlockId,
+    sidecar: &Sidecar,
+) -> io::Result<Found> {
     let rotten = matches!(sidecar, Sidecar::Rotten);
     if let Some(trailer) = recover::read_trailer(file, id)?
         && let Some(index) = recover::read_index(file, &trailer)?
@@ -235,7 +245,7 @@ fn examine(file: &dyn DiskFile, id: BlockId, sidecar: &Sidecar) -> io::Result<Fo
     // disk. Evict them, so that the scan reads the disk.
     file.sync()?;
     file.forget_cached(0, file.len()?);
-    let mut found = recover::scan(file, id, sidecar.end())?;
+    let mut found = recover::scan_slowly(file, id, sidecar.end(), &|| drive.note_start_step())?;
     found.damaged |= rotten;
     // A trailer without a valid index means corruption, or power loss during the footer write. All
     // pieces were synced before that write. The master orders the seal again, which repairs both

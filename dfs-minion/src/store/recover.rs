@@ -72,6 +72,16 @@ pub(crate) fn scan(
     block: BlockId,
     end: Option<(u32, u32)>,
 ) -> io::Result<Found> {
+    scan_slowly(file, block, end, &|| {})
+}
+
+/// Like [`scan`], and calls `progress` for each piece.
+pub(super) fn scan_slowly(
+    file: &dyn DiskFile,
+    block: BlockId,
+    end: Option<(u32, u32)>,
+    progress: &dyn Fn(),
+) -> io::Result<Found> {
     let header = read_header(file)?;
     let trailer = read_trailer(file, block)?;
     let file_bytes = file.len()?;
@@ -86,7 +96,7 @@ pub(crate) fn scan(
         bad: Vec::new(),
         synced: end.map_or(0, |(length, _)| length),
     };
-    scan.run()?;
+    scan.run(progress)?;
     if let Some((length, pieces)) = end {
         scan.gap(length, pieces as usize);
     }
@@ -148,8 +158,9 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    fn run(&mut self) -> io::Result<()> {
+    fn run(&mut self, progress: &dyn Fn()) -> io::Result<()> {
         while self.index.pieces() < PIECES_MAX {
+            progress();
             let at = self.index.position_end();
             match self.piece_at(at)? {
                 Some((header, whole)) if header.piece.block_offset == self.index.length() => {

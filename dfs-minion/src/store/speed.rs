@@ -77,7 +77,7 @@ impl Speed {
         done
     }
 
-    fn begin(&self, now: Instant) {
+    pub(super) fn begin(&self, now: Instant) {
         let mut gauge = self.0.lock();
         gauge.count(now, 0);
         gauge.running += 1;

@@ -118,7 +118,7 @@ impl Store {
                 Ok(index(&*file, block, &expected)?
                     .map(|index| Arc::new(Opened { disk, file, index })))
             };
-        let Some(opened) = self.inspect(block, depth, open).await? else {
+        let Some(opened) = self.inspect(block, (depth, 0), open).await? else {
             return Ok(None);
         };
         if depth == Depth::Outline {
@@ -129,15 +129,16 @@ impl Store {
             sum: Crc32c::of(&[]),
         };
         while let Some(start) = opened.index.starts().get(cursor.next) {
+            let bytes = STEP_BYTES.min(opened.index.length() - start);
             // A copy has paid for its bytes when it fetched them.
             if depth != Depth::Bytes && !block.incoming.load(Ordering::Relaxed) {
-                self.pace
-                    .turn(STEP_BYTES.min(opened.index.length() - start) as usize)
-                    .await;
+                self.pace.turn(bytes as usize).await;
             }
             let own = Arc::clone(&opened);
             match self
-                .inspect(block, depth, move |block| pieces::step(block, &own, cursor))
+                .inspect(block, (depth, bytes), move |block| {
+                    pieces::step(block, &own, cursor)
+                })
                 .await?
             {
                 Some(next) => cursor = next,
@@ -151,13 +152,13 @@ impl Store {
     async fn inspect<T: Send + 'static>(
         self: &Arc<Self>,
         block: &Arc<Block>,
-        depth: Depth,
+        (depth, bytes): (Depth, u32),
         step: impl FnOnce(&Block) -> io::Result<Option<T>> + Send + 'static,
     ) -> Result<Option<T>, BlockError> {
         let own = Arc::clone(block);
         let running = on_drive(&block.drive, block.id, move || step(&own));
         let done = match depth {
-            Depth::Paced(work) => block.drive.load.step(work, running).await?,
+            Depth::Paced(work) => block.drive.load.read((work, bytes), running).await?,
             Depth::Outline | Depth::Bytes => running.await?,
         };
         done.or_else(|error| {

@@ -20,6 +20,7 @@ use dfs_proto::{
     block_file::Span, error::BlockError, extent::PIECE_BYTES_MAX, id::BlockId, payload::Gathered,
     service::BlockBytes,
 };
+use futures::future::OptionFuture;
 use std::{
     io,
     sync::{Arc, atomic::Ordering},
@@ -81,7 +82,7 @@ impl Store {
         let is_program = work.is_none();
         let reading = self.read_from(Arc::clone(&block), (start, end), is_program, permit);
         let read = match work {
-            Some(work) => block.drive.load.step(work, reading).await,
+            Some(work) => block.drive.load.read((work, end - start), reading).await,
             None => reading.await,
         };
         // The replica may have moved to another disk during the read.
@@ -106,6 +107,9 @@ impl Store {
         if block.is_punched(start, end) {
             return Err(BlockError::Gone(id));
         }
+        // A miss in the cache already starts the disk's work.
+        let _admitted =
+            OptionFuture::from(is_program.then(|| block.drive.load.admit_read(end - start))).await;
         if let Some((file, span)) = self.place(&block, start, end) {
             let mut buffer = self.buffer(span.file_bytes);
             match file.read_cached_at(&mut buffer[..span.file_bytes], span.position) {
@@ -127,7 +131,7 @@ impl Store {
             let read = || store.read_blocking(&from, start, end, permit);
             let read = from.drive.speed.timed(speed::units(end - start), read);
             if is_program {
-                from.drive.load.note_use(REQUEST_TERM);
+                from.drive.load.note_served(end - start);
             }
             // The caller may have moved on to another replica.
             let _ = answer.send(read);
