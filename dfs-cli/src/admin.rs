@@ -431,22 +431,27 @@ impl Admin {
 
     /// Resolves a path through symbolic links. A final link is followed only if `follow` is set.
     pub(crate) async fn find(&self, place: &Place, follow: bool) -> Result<Attr, Failure> {
-        let mut path = place.path.clone();
+        self.resolve(&mut place.clone(), follow).await
+    }
+
+    /// Like [`Admin::find`], and replaces the links in the path, also if its end is missing.
+    pub(crate) async fn resolve(&self, place: &mut Place, follow: bool) -> Result<Attr, Failure> {
+        let shown = printable(&place.path);
         for _ in 0..=LINKS_MAX {
-            let end = path.len();
-            let (at, found) = match self.find_exact(&path).await {
+            let (path, end) = (&place.path, place.path.len());
+            let (at, found) = match self.find_exact(path).await {
                 Ok(attr) if attr.kind == FileKind::Symlink && follow => (end, attr),
                 Ok(attr) => return Ok(attr),
                 // An intermediate component may be a symbolic link.
-                Err(refused) => match self.first_link(&path).await? {
+                Err(refused) => match self.first_link(path).await? {
                     Some(link) => link,
                     None => return Err(refused),
                 },
             };
             let target = ask!(self, "the link", target(found.inode)).await?;
-            path = self.joined(place, &path, at, &target)?;
+            place.path = self.joined(place, path, at, &target)?;
         }
-        Err(Failure::Loop(printable(&place.path)))
+        Err(Failure::Loop(shown))
     }
 
     async fn find_exact(&self, path: &[u8]) -> Result<Attr, Failure> {

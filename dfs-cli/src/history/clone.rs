@@ -104,6 +104,7 @@ pub(crate) async fn run(args: &args::CloneTree, out: &mut dyn Write) -> Result<(
             return Err(source.not_undone("it does not exist; for an earlier state, add --at"));
         }
     };
+    source.include(&target).await?;
     let request = request(subject, name, UndoScope::At(time));
     let relayed = source
         .admin
@@ -119,7 +120,7 @@ pub(crate) async fn run(args: &args::CloneTree, out: &mut dyn Write) -> Result<(
         &mut source,
         (&args.master, &args.source),
         request,
-        Work::Clone(directory),
+        Work::Clone(directory, &target),
     )
     .await?;
     let report = match answer.state {

@@ -45,6 +45,19 @@ fn if_there(found: Result<Attr, Failure>) -> Result<Option<Attr>, Failure> {
     }
 }
 
+/// Resolves a place as the kernel resolves `path`: a last slash follows a link, and demands a directory.
+async fn look_up(admin: &Admin, place: &mut Place, path: &Path) -> Result<Option<Attr>, Failure> {
+    let typed = path.as_os_str().as_bytes();
+    let has_slash = typed.ends_with(b"/") || typed.ends_with(b"/.");
+    match if_there(admin.resolve(place, has_slash).await)? {
+        Some(attr) if has_slash && attr.kind != FileKind::Directory => Err(Failure::Refused {
+            what: printable(typed),
+            source: FsError::NotDirectory,
+        }),
+        present => Ok(present),
+    }
+}
+
 impl Target {
     /// Like [`Target::anywhere`], for a path whose directory must exist.
     pub(super) async fn of(master: &args::Master, path: &Path) -> Result<Target, Failure> {
@@ -60,7 +73,7 @@ impl Target {
 
     /// Connects to the path's master, and looks up the path and its nearest present directory.
     pub(super) async fn anywhere(master: &args::Master, path: &Path) -> Result<Target, Failure> {
-        let (admin, place) = Admin::of_path(master, path).await?;
+        let (admin, mut place) = Admin::of_path(master, path).await?;
         let shown = printable(path.as_os_str().as_bytes());
         // The path has lost each `name/..`, which is right only for a directory.
         let is_directory = |part: &Path| part.symlink_metadata().is_ok_and(|found| found.is_dir());
@@ -75,7 +88,7 @@ impl Target {
                 "`..` follows a name that is no directory; write the path without it".to_owned();
             return Err(Failure::NotUndone { path: shown, why });
         }
-        let present = if_there(admin.find(&place, false).await)?;
+        let present = look_up(&admin, &mut place, path).await?;
         let inside = Path::new(std::ffi::OsStr::from_bytes(&place.path));
         let (mut entry, mut below) = (None, Vec::new());
         for at in inside.ancestors() {
@@ -144,14 +157,25 @@ impl Target {
         }
     }
 
-    /// The birth of the caller's root, which identifies it.
-    pub(super) async fn root(&self) -> Result<Timestamp, Failure> {
-        let root = Place {
+    /// Looks up the directory of `other` on this link too. A relay admits only inodes that the link has found.
+    pub(super) async fn include(&self, other: &Target) -> Result<(), Failure> {
+        let above = other.names.split_last().map_or(&[][..], |(_, above)| above);
+        let path = Vec::from_iter(above.iter().map(Name::as_bytes)).join(&b'/');
+        self.find([b"/", &path[..]].concat()).await.map(drop)
+    }
+
+    async fn find(&self, path: Vec<u8>) -> Result<Attr, Failure> {
+        let place = Place {
             masters: self.admin.masters.clone(),
-            path: b"/".to_vec(),
+            path,
             mounted: None,
         };
-        Ok(self.admin.find(&root, false).await?.btime)
+        self.admin.find(&place, false).await
+    }
+
+    /// The birth of the caller's root, which identifies it.
+    pub(super) async fn root(&self) -> Result<Timestamp, Failure> {
+        Ok(self.find(b"/".to_vec()).await?.btime)
     }
 
     /// The contents, if the path is a present directory.

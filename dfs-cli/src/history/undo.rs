@@ -34,12 +34,12 @@ const MASTER_WAIT: Duration = Duration::from_secs(75);
 const REDIAL: Duration = Duration::from_millis(200);
 
 /// The variants of a request.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Work {
+#[derive(Clone, Copy)]
+pub(super) enum Work<'a> {
     Undo,
     Dry,
-    /// A copy into this directory.
-    Clone(InodeId),
+    /// A copy into this directory, which has the new path.
+    Clone(InodeId, &'a Target),
 }
 
 /// Runs `dfs undo`.
@@ -162,7 +162,7 @@ pub(super) async fn follow(
     target: &mut Target,
     (master, path): (&args::Master, &Path),
     request: UndoRequest,
-    work: Work,
+    work: Work<'_>,
 ) -> Result<UndoAnswer, Failure> {
     let searching = "searching the snapshots";
     let mut progress = (searching, Progress::begin(searching, Unit::Time, None));
@@ -177,10 +177,10 @@ pub(super) async fn follow(
         let (client, asker) = (target.admin.revised(), target.asker(&request.subject));
         let (context, request) = (within(PAGE_TIMEOUT), request.clone());
         let answer = match work {
-            Work::Clone(to) => client.client.clone_tree(context, asker, request, to).await,
+            Work::Clone(to, _) => client.client.clone_tree(context, asker, request, to).await,
             _ => {
                 client
-                    .undo(context, asker, request, work == Work::Dry)
+                    .undo(context, asker, request, matches!(work, Work::Dry))
                     .await
             }
         };
@@ -206,7 +206,12 @@ pub(super) async fn follow(
                 },
             ) if answered.elapsed() < MASTER_WAIT => {
                 sleep(REDIAL).await;
-                if let Ok(again) = Target::of(master, path).await {
+                if let Ok(again) = Target::of(master, path).await
+                    && match work {
+                        Work::Clone(_, new) => again.include(new).await.is_ok(),
+                        Work::Undo | Work::Dry => true,
+                    }
+                {
                     target.admin = again.admin;
                 }
             }
