@@ -247,6 +247,16 @@ impl<R: Rows> Reading<'_, R> {
     }
 
     /// Like the mode, an ACL needs no permission.
+    /// The names and values of the extended attributes and ACLs that the user may read.
+    pub(super) fn xattrs(&self, found: &Found) -> Result<Vec<Bytes>, FsError> {
+        let names = self.xattr(found, None)?;
+        let each = names
+            .split(|byte| *byte == 0)
+            .filter(|name| !name.is_empty());
+        let values = each.map(|name| self.xattr(found, Some(name)));
+        values.chain([Ok(names.clone())]).collect()
+    }
+
     fn xattr(&self, found: &Found, name: Option<&[u8]>) -> Result<Bytes, FsError> {
         let is_readable = self.allows(found, LIST)?;
         let is_shown = |name: &[u8]| is_readable || AclKind::of(name).is_some();

@@ -261,7 +261,11 @@ impl Comparison {
             }
             (Err(kind), _) | (_, Err(kind)) => self.report(kind, false),
             (Ok(Some(old)), Ok(Some(new))) if old.row.is_directory() == new.row.is_directory() => {
-                if differs(&old.row, &new.row) {
+                if differs(&old.row, &new.row)
+                    || (old.inode, old.row.ctime) != (new.inode, new.row.ctime)
+                        && old.row.is_directory()
+                        && readings[0].xattrs(&old)? != readings[1].xattrs(&new)?
+                {
                     self.report(Kind::Changed, old.row.is_directory());
                 }
                 if old.row.is_directory() {
