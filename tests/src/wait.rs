@@ -36,15 +36,17 @@ impl Stopwatch {
 pub fn poll<T>(timeout: Duration, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
     let watch = Stopwatch::start();
     loop {
+        let asked = Stopwatch::start();
         if let Some(answer) = ask() {
             return Some(answer);
         }
         if watch.elapsed() >= timeout {
             return None;
         }
-        // Backs off, because a status query every 5 ms takes a third of a processor.
-        let pause = watch.elapsed() / 20;
-        std::thread::sleep(pause.clamp(Duration::from_millis(5), Duration::from_millis(50)));
+        // A question that starts programs would otherwise take a processor from the daemons that it awaits.
+        let longest =
+            (asked.elapsed() * 10).clamp(Duration::from_millis(50), Duration::from_secs(1));
+        std::thread::sleep((watch.elapsed() / 10).clamp(Duration::from_millis(5), longest));
     }
 }
 
