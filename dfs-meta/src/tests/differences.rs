@@ -6,7 +6,12 @@ use crate::{
         read::answer,
     },
     reader::Reader,
-    tables::{rows::HistoryRow, txn::Rows},
+    tables::{
+        key::{Key, all},
+        past::Past,
+        rows::{HistoryRow, XattrRow},
+        txn::Rows,
+    },
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
@@ -76,6 +81,15 @@ impl Oracle<'_> {
         }
     }
 
+    fn xattrs(&self, snapshot: u32, of: &Attr) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let read = &self.reader.view_tables();
+        let rows = Past { read, snapshot }.all::<XattrRow>(all::xattrs(of.inode));
+        Vec::from_iter(rows.unwrap().iter().map(|one| match one.key() {
+            Key::Xattr { name, .. } => (name.to_vec(), one.row.0.to_vec()),
+            other => panic!("{other:?}"),
+        }))
+    }
+
     fn visit(&mut self, path: &[Name]) {
         let is_directory = |attr: &Attr| attr.kind == FileKind::Directory;
         let (mut own, mut names) = (Vec::new(), BTreeSet::new());
@@ -85,9 +99,14 @@ impl Oracle<'_> {
             }
             [Err(kind), _] | [_, Err(kind)] => own.push((kind, false)),
             [Ok(Some(old)), Ok(Some(new))] if is_directory(&old) && is_directory(&new) => {
-                let [old, new] = [old, new].map(|one| (one.mode, one.uid, one.gid));
+                let lists = self.snapshots.map(|one| self.list(one, path));
+                let is_readable = lists.iter().all(Option::is_some);
+                let [old, new] = [(0, old), (1, new)].map(|(side, one)| {
+                    let xattrs = is_readable.then(|| self.xattrs(self.snapshots[side], &one));
+                    (one.mode, one.uid, one.gid, xattrs)
+                });
                 own.extend((old != new).then_some((Kind::Changed, true)));
-                match self.snapshots.map(|one| self.list(one, path)) {
+                match lists {
                     [Some(old), Some(new)] => names.extend([old, new].concat()),
                     _ => own.push((Kind::Denied, true)),
                 }

@@ -70,6 +70,17 @@ fn differs(old: &InodeRow, new: &InodeRow) -> bool {
     }
 }
 
+/// Compares the ACLs and extended attributes of a readable directory. Its ctime also changes with its entries.
+fn has_other_xattrs(
+    readings: &Readings<'_, impl Rows>,
+    [old, new]: [&Found; 2],
+) -> Result<bool, FsError> {
+    Ok(old.row.is_directory()
+        && readings[0].allows(old, LIST)?
+        && readings[1].allows(new, LIST)?
+        && readings[0].xattrs(old)? != readings[1].xattrs(new)?)
+}
+
 /// Separates an absent path, and the errors that concern only one path, from the other errors.
 fn classify(found: Result<Found, FsError>) -> Result<Result<Option<Found>, Kind>, FsError> {
     Ok(match found {
@@ -261,11 +272,7 @@ impl Comparison {
             }
             (Err(kind), _) | (_, Err(kind)) => self.report(kind, false),
             (Ok(Some(old)), Ok(Some(new))) if old.row.is_directory() == new.row.is_directory() => {
-                if differs(&old.row, &new.row)
-                    || (old.inode, old.row.ctime) != (new.inode, new.row.ctime)
-                        && old.row.is_directory()
-                        && readings[0].xattrs(&old)? != readings[1].xattrs(&new)?
-                {
+                if differs(&old.row, &new.row) || has_other_xattrs(readings, [&old, &new])? {
                     self.report(Kind::Changed, old.row.is_directory());
                 }
                 if old.row.is_directory() {
