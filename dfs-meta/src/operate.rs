@@ -7,6 +7,7 @@ use crate::namespace::outbox;
 use crate::{
     blocks::{allocate, commit, range, seal, truncate},
     command::Grant,
+    history::trash,
     locks,
     namespace::{acl, link, lookup, make, open, rename, session, setattr, unlink, xattr},
     policy::blocks::want,
@@ -161,10 +162,13 @@ fn names(
             name,
             is_directory,
             remover,
-        } => match is_directory {
-            true => unlink::rmdir(txn, now, *parent, name, Some(remover)),
-            false => unlink::unlink_by(txn, now, *parent, name, Some(remover)),
-        },
+        } => {
+            trash::before_removal(txn, now, (*parent, name), remover)?;
+            match is_directory {
+                true => unlink::rmdir(txn, now, *parent, name, Some(remover)),
+                false => unlink::unlink_by(txn, now, *parent, name, Some(remover)),
+            }
+        }
         Change::Rename {
             parent,
             name,

@@ -4,6 +4,10 @@
 //! placement candidates), logs it, applies it once, and replies with [`Changed`]. Add variants only
 //! at the end: the wire and the log encode them by position.
 
+mod remover;
+
+pub use remover::{PROGRAM_BYTES_MAX, Remover, RemoverKind};
+
 use crate::{
     attr::{Attr, SetAttr},
     block::{BlockPlace, Copies},
@@ -185,36 +189,6 @@ pub struct Access {
     /// [`Attr::ctime`] at the time of the read. Any later change to the inode voids the access, in
     /// particular an explicitly set access time.
     pub ctime: Timestamp,
-}
-
-/// The longest [`Remover::program`], in bytes: the kernel's limit for the name of a process.
-pub const PROGRAM_BYTES_MAX: usize = 15;
-
-/// The command that removed a name: one line of a shell, or a run of removals by another program.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Remover {
-    /// Identifies the command among those of all clients.
-    pub command: u64,
-    /// The time of the process's first removal, by the client's estimate of the master's clock (N7). Except
-    /// for a tool, it is that of the first removal after a short pause with writes.
-    pub began: Timestamp,
-    /// The user that runs it.
-    pub uid: u32,
-    /// The kind of program.
-    pub kind: RemoverKind,
-    /// The name of the process. The master cuts it to [`PROGRAM_BYTES_MAX`].
-    pub program: String,
-}
-
-/// The kind of program that removed a name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum RemoverKind {
-    /// rm, rmdir, unlink, find, xargs or rsync.
-    Tool,
-    /// Another process that has opened or closed a file for writing on the same mount.
-    Writer,
-    /// Any other process.
-    Other,
 }
 
 /// A change of the namespace.
@@ -486,6 +460,15 @@ impl Change {
                 ..
             } if revision == 0 => Change::removal(*parent, name.clone(), *is_directory, None),
             _ => self.clone(),
+        }
+    }
+
+    /// Makes all origins equal, for a master that would take each for another command.
+    pub fn clear_origin(&mut self) {
+        if let Change::Remove { remover, .. } = self
+            && remover.origin().is_some()
+        {
+            remover.command = Remover::with_origin(remover.command, 0);
         }
     }
 }

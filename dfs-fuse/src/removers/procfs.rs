@@ -3,7 +3,7 @@
 //! Reading `stat` waits while the process executes a program, which may in turn wait for this mount
 //! to close a file. The mount therefore reads it only for the caller, and for a find or xargs.
 
-use super::shells::{Line, line_of};
+use super::shells::{ANCESTORS_MAX, Line, line_of};
 use dfs_host::{
     clock::SystemClock,
     procfs::{read, stat_field, status_field},
@@ -35,6 +35,9 @@ pub(crate) trait Processes {
 
     /// The line of a shell that has started a process.
     fn line(&self, id: u32) -> Option<Line>;
+
+    /// The programs of a process and of its nearest ancestors.
+    fn ancestry(&self, id: u32) -> Vec<String>;
 }
 
 /// The processes in /proc.
@@ -59,6 +62,15 @@ impl Processes for Procfs {
 
     fn line(&self, id: u32) -> Option<Line> {
         line_of(id)
+    }
+
+    fn ancestry(&self, id: u32) -> Vec<String> {
+        let parent =
+            |status: &String| read(status_field(status, "PPid").parse::<u32>().ok()?, "status");
+        std::iter::successors(read(id, "status"), parent)
+            .take(ANCESTORS_MAX)
+            .map(|status| status_field(&status, "Name").to_owned())
+            .collect()
     }
 }
 

@@ -121,11 +121,16 @@ impl Removers {
 
     /// Records the start or end of a removal. A wait for the master thus counts as no pause.
     pub(crate) fn note_active(&self, command: u64, now: Duration) {
-        self.active.lock().put(command, now);
+        self.active
+            .lock()
+            .put(Remover::with_origin(command, 0), now);
     }
 
     fn last_active(&self, command: u64) -> Option<Duration> {
-        self.active.lock().peek(&command).copied()
+        self.active
+            .lock()
+            .peek(&Remover::with_origin(command, 0))
+            .copied()
     }
 
     /// The command of its shell that a new process continues, or else `fresh`.
@@ -189,8 +194,10 @@ impl Removers {
             command = self.join(&mut state.lines, line, process, command);
         }
         self.note_active(command, now);
+        let ancestry = written.is_none().then(|| processes.ancestry(process.id));
+        let [high, low, ..] = self.ids.hash_one(ancestry).to_be_bytes();
         let remover = Remover {
-            command,
+            command: Remover::with_origin(command, u16::from_be_bytes([high, low])),
             began: master_time(),
             uid,
             kind: match written {
@@ -265,6 +272,10 @@ mod tests {
 
         fn line(&self, _: u32) -> Option<Line> {
             self.line
+        }
+
+        fn ancestry(&self, _: u32) -> Vec<String> {
+            Vec::new()
         }
     }
 

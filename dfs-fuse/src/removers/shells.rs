@@ -11,7 +11,7 @@ const SHELLS: [&str; 9] = [
 /// Programs that run a command for their parent.
 const WRAPPERS: [&str; 7] = ["find", "xargs", "rsync", "sudo", "doas", "timeout", "time"];
 /// The most ancestors that one search visits.
-const ANCESTORS_MAX: usize = 12;
+pub(super) const ANCESTORS_MAX: usize = 12;
 
 /// A shell's position in its input.
 #[derive(Clone, Copy, Debug)]

@@ -273,7 +273,7 @@ problems! {
             true => format!("The last complete off-site backup is {} old.", span(age_ms)),
             false => format!("No off-site backup is complete {} after the setup.", span(age_ms)),
         },
-        "Run `sudo dfs offsite run` on a machine with the key, and check its timer. To end the backups, run `sudo dfs offsite stop`.",
+        "Unless the status shows a running backup, run `sudo dfs offsite run` on a machine with the key, and check its timer. To end the backups, run `sudo dfs offsite stop`.",
     );
     OffsiteFailed OFFSITE_FAILED "offsite_failed" { host: String, why: String } => say(
         format!("The last off-site backup has failed on {host}: {why}."),

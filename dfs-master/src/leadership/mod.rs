@@ -12,7 +12,7 @@ mod state;
 pub use host::Host;
 pub(crate) use level::{
     ACQUIRE_LEVEL, CHAPTER_LEVEL, COLD_LEVEL, LATE_LEVEL, LOST_LOCKS_LEVEL, MACHINES_LEVEL,
-    SIZE_LEVEL, UPKEEP_LEVEL,
+    SIZE_LEVEL, TRASH_LEVEL, UPKEEP_LEVEL,
 };
 pub use positions::LogPositions;
 pub use proposer::{Proposal, Proposed, Proposer};

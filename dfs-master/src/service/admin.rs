@@ -30,9 +30,10 @@ use dfs_proto::{
     name::Name,
     service::{
         Admin, Asker, BlockRecord, DiffPage, DiffRequest, DirectorySpace, Erased, Erasing,
-        Eviction, Forgotten, GroupStatus, Offsite, OffsiteChange, PastEntries, PolicyStatus,
-        QuotaStatus, Retention, SnapshotSpace, Snapshots, Status, Subject, TablesCheck,
-        TablesCheckRequest, UndoAnswer, UndoRequest, UndoState, UsagePart, UsageRequest,
+        Eviction, Forgotten, GroupStatus, Offsite, OffsiteChange, OffsiteDetails, OffsiteProgress,
+        PastEntries, PolicyStatus, QuotaStatus, Retention, SnapshotSpace, Snapshots, Status,
+        Subject, TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest, UndoState, UsagePart,
+        UsageRequest,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
@@ -328,6 +329,14 @@ impl Admin for AdminService {
 
     async fn offsite(self, _: Context, change: OffsiteChange) -> Result<Option<Offsite>, FsError> {
         offsite::change(&self.leader.snapshots, change).await
+    }
+
+    async fn offsite_details(self, _: Context) -> Result<Option<OffsiteDetails>, FsError> {
+        offsite::details(&self.leader.snapshots)
+    }
+
+    async fn offsite_progress(self, _: Context) -> Result<Option<OffsiteProgress>, FsError> {
+        offsite::progress(&self.leader.snapshots)
     }
 
     async fn forget(self, _: Context, subject: Subject) -> Result<(u64, u64), FsError> {

@@ -46,7 +46,7 @@ pub(crate) async fn take_snapshot(snapshots: &SnapshotState) -> Result<(), FsErr
     snapshots.change_history(HistoryChange::Snapshot).await
 }
 
-async fn lock(snapshots: &SnapshotState) -> Result<OwnedMutexGuard<()>, FsError> {
+pub(super) async fn lock(snapshots: &SnapshotState) -> Result<OwnedMutexGuard<()>, FsError> {
     let lock = timeout(LOCK_WAIT, Arc::clone(&snapshots.lock).lock_owned()).await;
     lock.map_err(|_| unavailable("an undo or forget is running; try again when it has ended"))
 }
@@ -168,8 +168,7 @@ async fn forget(
         let _held = (lock, claimed);
         snapshots.sessions.drain_patiently().await?;
         let (row, mut changed) = (snapshots.pins()?, BTreeSet::new());
-        let spared = row.of_names().filter(|_| is_limited).collect();
-        let mut search = Search::new(places, name, owner).sparing(spared);
+        let mut search = Search::new(places, name, owner).sparing(row.spared(is_limited));
         loop {
             let stepped = snapshots.scan(move |reader| {
                 let view = reader.view_tables();

@@ -1,13 +1,16 @@
 //! Takes and expires snapshots, collects the versions that none contains, and builds the index of changes.
 
 use super::{offsite, pins, state::SnapshotState};
-use crate::{folder, leadership::SIZE_LEVEL};
+use crate::{
+    folder,
+    leadership::{SIZE_LEVEL, TRASH_LEVEL},
+};
 use dfs_meta::{
     command::HistoryChange,
     history::{expiry::Sweep, pins::PinChange, retention::squeezed},
     tables::{
         key::all,
-        rows::{HistoryRow, IndexRow},
+        rows::{HistoryRow, IndexRow, TrashRow},
         txn::Rows,
     },
 };
@@ -41,7 +44,22 @@ impl Schedule {
         snapshots.comparisons.lock().expire(snapshots.now());
         snapshots.forgets.lock().expire(snapshots.now());
         let indexed = self.index(snapshots).await;
-        self.rotate(snapshots).await.and(indexed)
+        let switched = self.switch_trash(snapshots).await;
+        self.rotate(snapshots).await.and(indexed).and(switched)
+    }
+
+    /// Opens the trash once all masters have it (M10), and closes it while removals must free their rows.
+    async fn switch_trash(&self, snapshots: &SnapshotState) -> Result<(), FsError> {
+        let row = snapshots.reader.view_tables().row::<TrashRow>(())?;
+        let is_known = row.is_some()
+            || self.is_marked_indexed && snapshots.require_all(false, TRASH_LEVEL).is_ok();
+        let is_open = !snapshots.are_snapshots_paused()?;
+        if is_known && row.map(|row| row.is_open) != Some(is_open) {
+            snapshots
+                .change_history(HistoryChange::Trash(is_open))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Builds the index of changes, once all masters maintain it (M10) and while they have room.
@@ -147,7 +165,7 @@ impl Schedule {
     ) -> Result<(), FsError> {
         let (pins, mut unpinned) = (snapshots.pins()?, history.snapshots.clone());
         let pinned = BTreeSet::from_iter(pins.of_names().chain(pins.in_use()));
-        unpinned.retain(|one| !pinned.contains(&one.number));
+        unpinned.retain(|one| !one.is_base && !pinned.contains(&one.number));
         let step = squeezed(&unpinned, history.retention);
         if step.is_none() && pins.readers.is_empty() {
             return Ok(());

@@ -12,7 +12,7 @@ use crate::{
 use dfs_meta::history::diff::Comparison;
 use dfs_proto::{
     error::FsError,
-    service::{DiffRequest, Erasing, UndoAnswer},
+    service::{DiffRequest, Erasing, OffsiteProgress, UndoAnswer},
 };
 use parking_lot::Mutex;
 use std::{
@@ -33,7 +33,7 @@ pub struct SnapshotState {
     pub(crate) minions: Arc<Minions>,
     pub(crate) space: Arc<SpaceState>,
     pub(crate) repair: Arc<Repair>,
-    /// Held by an undo that runs alone, by a forget, and by expiry (H5).
+    /// Held by an undo that runs alone, by a forget, by the start of a backup, and by expiry (H5).
     pub lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) claims: Claims,
     /// Set once the jobs of earlier leaders have their claims.
@@ -44,8 +44,8 @@ pub struct SnapshotState {
     surveyed: Mutex<Option<(u64, u64)>>,
     /// Their part in all named snapshots, and in each one by its number.
     pub(super) named_bytes: Mutex<(u64, BTreeMap<u32, u64>)>,
-    /// The last renewal of an off-site backup's run.
-    pub(super) run_renewed: Mutex<Duration>,
+    /// The last renewal of an off-site backup's run, with its progress.
+    pub(super) run_renewed: Mutex<(Duration, Option<OffsiteProgress>)>,
     /// The running comparisons, each with the memory that it may use.
     pub(super) comparisons: Mutex<Polled<(usize, Paused)>>,
     pub(super) forgets: Mutex<Polled<watch::Receiver<Result<Erasing, FsError>>>>,

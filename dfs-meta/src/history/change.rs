@@ -6,6 +6,7 @@ use super::{
     restore::{self, Restore},
     space::{self, SpaceChange},
     take::take,
+    trash,
 };
 use crate::{
     blocks::collect_garbage::note_unused,
@@ -57,6 +58,8 @@ pub enum HistoryChange {
     Pin(PinChange),
     /// Begins the index of changes, or adds some older rows to it. Needs format level 8.
     Index,
+    /// Opens or closes the trash. Needs format level 9.
+    Trash(bool),
 }
 
 /// Applies a change.
@@ -67,6 +70,7 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
         (HistoryChange::Snapshot, _) => take(txn, now, false)?,
         (HistoryChange::Space(change), _) => space::apply(txn, now, change)?,
         (HistoryChange::Pin(change), _) => pins::apply(txn, now, change)?,
+        (HistoryChange::Trash(is_open), _) => trash::set_open(txn, *is_open)?,
         (HistoryChange::Index, _) => index::fill(txn)?,
         (HistoryChange::Retain(retention), _) => {
             history.retention = *retention;

@@ -201,7 +201,13 @@ pub(super) fn fail(txn: &mut Txn<'_>, mut undo: UndoRow, why: &str) -> Result<()
     }
     // A copy of the present must find its snapshot again.
     let mut history = txn.row::<HistoryRow>(())?.unwrap_or_default();
-    let copies = Vec::from_iter(pins::row(txn)?.of_copies());
+    let mut copies = Vec::from_iter(pins::row(txn)?.of_copies());
+    copies.extend(
+        super::trash::row(txn)?
+            .claims
+            .iter()
+            .map(|one| one.snapshot),
+    );
     history
         .snapshots
         .iter_mut()

@@ -1,7 +1,7 @@
 //! Snapshots and undo: takes and expires snapshots, collects old versions, and restores files.
 //!
 //! The transaction saves the versions (`tables/txn/transaction.rs`), and `tables/past.rs` reads them.
-//! The invariants are H1 to H10.
+//! The invariants are H1 to H11.
 
 mod change;
 pub mod diff;
@@ -11,6 +11,7 @@ pub mod forget;
 pub mod index;
 pub mod job;
 pub mod late_pins;
+mod offsite;
 mod oracle;
 pub mod pins;
 pub mod plan;
@@ -22,6 +23,7 @@ pub mod retention;
 mod sight;
 pub mod space;
 mod take;
+pub mod trash;
 mod tree;
 pub mod turns;
 

@@ -1,6 +1,6 @@
 //! Applies the logged changes of pins, and chooses the snapshots that stay (H7).
 
-use super::{late_pins, take::take_whole};
+use super::{late_pins, offsite, take::take_whole, trash};
 use crate::tables::{
     damage::Damage,
     key::Key,
@@ -13,7 +13,7 @@ use dfs_proto::{
     error::FsError,
     id::SessionId,
     name::Name,
-    service::{NAMED_MAX, Offsite, OffsiteBackup, OffsiteChange, OffsiteRun, Retention},
+    service::{NAMED_MAX, OffsiteChange, Retention},
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -21,8 +21,6 @@ use std::ops::Range;
 
 /// The most sessions with pins. They share one row.
 const READERS_MAX: usize = 1024;
-/// The most machines with vanished runs that the row lists.
-const ABANDONED_MAX: usize = 16;
 
 /// A change of [`PinsRow`]. Add new variants at the end: the log stores the index.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -81,78 +79,15 @@ pub(super) fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &PinChange) -> Re
             let snapshot = is_present.then(|| take_whole(txn, now, true)).transpose()?;
             pins.cloning = Some(Cloning { snapshot, ..clone });
         }
-        PinChange::Offsite(change) => pins.offsite = offsite(txn, now, pins.offsite, change)?,
+        PinChange::Offsite(change) => {
+            pins.offsite = offsite::apply(txn, now, pins.offsite, change)?
+        }
     }
     txn.put((), &pins);
     Ok(())
 }
 
-fn offsite(
-    txn: &mut Txn<'_>,
-    now: Timestamp,
-    state: Option<Offsite>,
-    change: OffsiteChange,
-) -> Result<Option<Offsite>, FsError> {
-    let abandon = |state: &mut Offsite| {
-        if let Some(run) = state
-            .run
-            .take()
-            .filter(|run| !state.abandoned.contains(&run.host))
-        {
-            state.abandoned.truncate(ABANDONED_MAX - 1);
-            state.abandoned.insert(0, run.host);
-        }
-    };
-    let mut state = match (state, &change) {
-        (_, OffsiteChange::Plan(None)) => return Ok(None),
-        (Some(state), OffsiteChange::Plan(Some(plan)))
-            if state.plan.repository == plan.repository =>
-        {
-            state
-        }
-        (_, OffsiteChange::Plan(Some(plan))) => Offsite {
-            plan: plan.clone(),
-            since: now,
-            complete: None,
-            run: None,
-            abandoned: Vec::new(),
-            failure: None,
-            checked: None,
-        },
-        (state, _) => state.ok_or(FsError::NotFound)?,
-    };
-    let running = state.run.as_ref().map(|run| run.token);
-    match change {
-        OffsiteChange::Plan(Some(plan)) => state.plan = plan,
-        // A machine begins a run only under a local lock, so its earlier one is dead.
-        OffsiteChange::Begin(token, host)
-            if running != Some(token) && state.run.as_ref().is_none_or(|run| run.host == host) =>
-        {
-            abandon(&mut state);
-            let snapshot = take_whole(txn, now, true)?;
-            state.run = Some(OffsiteRun {
-                token,
-                host,
-                at: now,
-                snapshot,
-            });
-        }
-        OffsiteChange::End(token, result) if running == Some(token) => {
-            let OffsiteRun { host, at, .. } = state.run.take().expect("it runs");
-            state.failure = result.clone().err().map(|why| (host, why));
-            if let Ok((bytes, files)) = result {
-                state.complete = Some(OffsiteBackup { at, bytes, files });
-                state.abandoned.clear();
-            }
-        }
-        OffsiteChange::Abandon(token) if running == Some(token) => abandon(&mut state),
-        OffsiteChange::Checked(is_intact) => state.checked = Some((now, is_intact)),
-        _ => {}
-    }
-    Ok(Some(state))
-}
-
-/// The snapshots that `retention` or a pin retains, oldest first.
+/// The snapshots that `retention`, a pin or the trash retains, oldest first.
 pub fn retained(
     read: &impl Rows,
     history: &HistoryRow,
@@ -161,6 +96,7 @@ pub fn retained(
     let (pins, others) = (row(read)?, late_pins::retained(read, history, retention)?);
     let mut numbers = Vec::from_iter(others.iter().map(|one| one.number));
     numbers.extend(pins.of_names().chain(pins.in_use()));
+    numbers.extend(trash::retained(read, history, retention)?);
     numbers.sort_unstable();
     let all = history.snapshots.iter().copied();
     Ok(all

@@ -3,12 +3,15 @@
 //! The user needs permission both in the snapshot and now. For a removed inode, its state in the newest
 //! snapshot that has it stands for the present. An owner has every permission, because it may chmod.
 
-use super::tree::{self, NOW};
+use super::{
+    index,
+    tree::{self, NOW},
+};
 use crate::{
     quota::account,
     tables::{
         damage::Damage,
-        key::Key,
+        key::{Key, LinkId},
         past::{Past, versions},
         rows::{HistoryRow, InodeRow, XattrRow},
         txn::Rows,
@@ -284,19 +287,34 @@ impl Sight {
         if old.is_directory() && !self.enters(read, snapshot, inode, asked)? {
             return Ok(false);
         }
-        // A file does not know its directories, so any other name may be a private one.
+        // A name in any other directory may be a private one.
+        let is_here = |name: &Name| self.is_last_at(read, (inode, latest), (directory, name));
+        let is_beside = |link: LinkId, name: &Name| Ok(link.parent == directory && is_here(name)?);
+        let is_open = match latest {
+            NOW => {
+                old.is_directory()
+                    || heir.is_some_and(|(heir, _)| *heir == inode)
+                    || self.owns(read, &now)?
+            }
+            _ => self.user.as_ref().is_none_or(|user| user.uid == now.uid),
+        };
+        Ok(is_open || is_here(name)? || index::find_link(read, inode, is_beside)?.is_some())
+    }
+
+    /// Whether an inode has an entry in its `latest` state, and has not left that directory since.
+    fn is_last_at(
+        &self,
+        read: &impl Rows,
+        (inode, latest): (InodeId, u32),
+        (directory, name): (InodeId, &Name),
+    ) -> Result<bool, Damage> {
         if latest == NOW {
-            let is_here = |(other, _): &(InodeId, InodeRow)| *other == inode;
-            let here = tree::present(read, directory, name)?;
-            let stays = heir.is_some_and(is_here) || here.as_ref().is_some_and(is_here);
-            return Ok(old.is_directory() || stays || self.owns(read, &now)?);
+            return Ok(tree::present(read, directory, name)?.is_some_and(|(here, _)| here == inode));
         }
-        // The last state says little if the inode moved on, or if its name outlived that state.
+        // The last state says little if the name has outlived it.
         let removals = tree::removals(read, (&self.history, NOW), directory, name)?;
         let last = removals.iter().find(|one| one.inode == inode);
-        let has_ended_here =
-            last.is_some_and(|one| one.snapshot.number == latest && !one.was_renamed);
-        Ok(has_ended_here || self.user.as_ref().is_none_or(|user| user.uid == now.uid))
+        Ok(last.is_some_and(|one| one.snapshot.number == latest && one.has_ended_here))
     }
 
     /// Whether a present file is the caller's own, and lies below its root.

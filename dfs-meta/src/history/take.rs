@@ -2,7 +2,7 @@
 
 use crate::tables::{
     damage::Damage,
-    rows::{EraRow, HistoryRow, PinsRow, Snapshot},
+    rows::{EraRow, HistoryRow, PinsRow, Snapshot, TrashRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{service::Retention, time::Timestamp};
@@ -15,8 +15,8 @@ pub(super) fn take(txn: &mut Txn<'_>, now: Timestamp, is_base: bool) -> Result<(
     if history.retention == Retention::NONE {
         return Ok(());
     }
-    if is_base && !txn.era()?.is_unchanged {
-        // A series of undos can keep the periodic expiry waiting.
+    if is_base && !txn.era()?.is_unchanged && !txn.has::<TrashRow>(())? {
+        // Undos that run alone can keep the periodic expiry waiting.
         let is_pinned = |number| {
             pins.iter()
                 .flat_map(PinsRow::in_use)

@@ -5,7 +5,7 @@ use crate::tables::{
     key::{Key, KeyRange, all},
     past::{Past, versions},
     row,
-    rows::{DirentRow, HistoryRow, InodeRow, Snapshot},
+    rows::{DirentRow, HistoryRow, InodeRow, Snapshot, TrashRow},
     txn::{Read, Rows},
     version::{End, Version},
 };
@@ -30,6 +30,8 @@ pub(super) struct Removal {
     /// For a rename, the removal of the new name if no snapshot came between the two.
     pub(super) end: End,
     pub(super) was_renamed: bool,
+    /// Whether the entry, or the name that a rename gave it, is known to have ended in this directory.
+    pub(super) has_ended_here: bool,
 }
 
 impl Removal {
@@ -47,14 +49,29 @@ impl Removal {
         linked(&Past { read, snapshot }, self.inode)
     }
 
-    /// The last snapshot before the removing process began, but none before `oldest`. A command of many
-    /// processes may span several snapshots, and files may be saved in between.
-    pub(super) fn source(&self, history: &HistoryRow, oldest: u32) -> u32 {
-        let began = self.remover().map(|remover| remover.began);
-        let is_before =
-            |one: &&Snapshot| one.number <= self.snapshot.number && Some(one.time) < began;
-        let found = history.snapshots.iter().rfind(is_before);
-        found.map_or(oldest, |one| one.number.max(oldest))
+    /// The snapshot that the removing process has claimed, or the last one before it began, but none before
+    /// `oldest`. A command of many processes may span several snapshots, and files may be saved in between.
+    pub(super) fn source(
+        &self,
+        read: &impl Rows,
+        history: &HistoryRow,
+        oldest: u32,
+    ) -> Result<u32, Damage> {
+        let Some(remover) = self.remover() else {
+            return Ok(oldest);
+        };
+        let mut claims = read.row::<TrashRow>(())?.unwrap_or_default().claims;
+        claims.retain(|claim| claim.is_of(remover));
+        let earlier = || {
+            history
+                .snapshots
+                .iter()
+                .filter(|one| one.number <= self.snapshot.number)
+        };
+        let claimed =
+            earlier().rfind(|one| claims.iter().any(|claim| claim.snapshot == one.number));
+        let found = claimed.or_else(|| earlier().rfind(|one| one.time < remover.began));
+        Ok(found.map_or(oldest, |one| one.number.max(oldest)))
     }
 
     /// Compares the mtime of the name's present file with that of the file that a rename has replaced.
@@ -156,6 +173,7 @@ pub(super) fn removals(
                     time,
                     end,
                     was_renamed,
+                    has_ended_here: !was_renamed || last.last_directory() == Some(parent),
                 });
             }
             Ok(ControlFlow::Continue(()))

@@ -6,6 +6,7 @@ use super::{
     pins::{self, PinChange},
     restore::{self, Restore},
     take::{take, take_whole},
+    trash,
 };
 use crate::tables::{
     damage::Damage,
@@ -95,6 +96,9 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, token: u64, step: &JobStep) -> R
             let (job, planned) = &**begun;
             let pin = last_pin(txn, job, planned)?;
             set_pin(txn, token, Some(pin))?;
+            if let Aim::Name { snapshot, .. } | Aim::Removals { snapshot, .. } = job.aim {
+                trash::refund(txn, snapshot)?;
+            }
             let (undo, job) = (job::progress(job, planned), Some(job.clone()));
             all.0.insert(
                 token,

@@ -92,6 +92,8 @@ fn counter(which: Counter, key: &[u8], value: &[u8]) -> Verdict {
         Counter::Jobs => row::<JobsRow>(key, value),
         Counter::SnapshotSpace => row::<crate::tables::rows::SnapshotSpaceRow>(key, value),
         Counter::Renewal => row::<crate::tables::rows::RenewalRow>(key, value),
+        Counter::Trash => row::<crate::tables::rows::TrashRow>(key, value),
+        Counter::Offsite => row::<crate::tables::rows::OffsiteRow>(key, value),
         Counter::Undone => row::<crate::tables::rows::UndoneRow>(key, value),
         Counter::Security => row::<SecurityRow>(key, value),
         Counter::Filesystem => row::<FilesystemRow>(key, value),

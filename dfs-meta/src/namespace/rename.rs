@@ -159,6 +159,7 @@ fn replace(
     match target {
         Some(target) => {
             let cookie = target.dirent.cookie;
+            let since = txn.since::<DirentRow>((to.parent, to.name))?;
             directory::repoint(
                 txn,
                 to.parent,
@@ -169,10 +170,11 @@ fn replace(
                 &End::Replaced,
             );
             let gone = target.dirent.inode;
-            other = Some(match target.row.is_directory() {
+            let attr = other.insert(match target.row.is_directory() {
                 true => unlink::drop_directory(txn, now, gone, target.row)?,
                 false => unlink::drop_link(txn, now, gone, target.row)?,
             });
+            txn.note_end(attr, (to.parent, since), &End::Renamed)?;
         }
         None => {
             let kind = moved.row.kind;

@@ -49,7 +49,7 @@ pub fn unlink_by(
     above.modify(now);
     txn.put(parent, &above);
     let attr = drop_link(txn, now, dirent.inode, row)?;
-    txn.note_end(&attr, since, &end)?;
+    txn.note_end(&attr, (parent, since), &end)?;
     Ok(Changed::Removed {
         attr,
         parent: above.attr(parent),
@@ -81,7 +81,7 @@ pub fn rmdir(
     above.modify(now);
     txn.put(parent, &above);
     let attr = drop_directory(txn, now, dirent.inode, row)?;
-    txn.note_end(&attr, since, &end)?;
+    txn.note_end(&attr, (parent, since), &end)?;
     Ok(Changed::Removed {
         attr,
         parent: above.attr(parent),

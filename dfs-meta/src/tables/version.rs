@@ -11,6 +11,7 @@
 use crate::tables::damage::Damage;
 use dfs_proto::{
     change::{PROGRAM_BYTES_MAX, Remover},
+    id::InodeId,
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -67,6 +68,11 @@ impl End {
             _ => postcard::to_stdvec(self).expect("plain data serialises"),
         }
     }
+
+    /// The same for an inode, with the directory of its last name. Needs format level 9.
+    pub fn encode_in(&self, directory: InodeId) -> Vec<u8> {
+        postcard::to_stdvec(&(self, directory)).expect("plain data serialises")
+    }
 }
 
 /// The value of an old version. Its key holds `until`.
@@ -101,6 +107,12 @@ impl<'a> Version<'a> {
             [] => Ok(End::Unknown),
             cause => postcard::from_bytes(cause).map_err(|_| damaged("of a directory entry")),
         }
+    }
+
+    /// The directory of [`End::encode_in`].
+    pub fn last_directory(&self) -> Option<InodeId> {
+        let decoded = postcard::from_bytes::<(End, InodeId)>(self.cause);
+        decoded.ok().map(|(_, directory)| directory)
     }
 
     /// Decodes a value. `key` is used only in the error.
@@ -140,7 +152,7 @@ fn damaged(which: &str) -> Damage {
 mod tests {
     use super::*;
     use crate::tables::key::Key;
-    use dfs_proto::{change::RemoverKind, id::InodeId};
+    use dfs_proto::change::RemoverKind;
 
     #[test]
     fn stamps_and_versions_have_their_documented_bytes() {

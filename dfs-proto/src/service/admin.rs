@@ -3,7 +3,8 @@
 
 use super::{
     ClusterEvent, ColdRule, ColdSetting, Condition, DiffPage, DiffRequest, Erased, Erasing, Fleet,
-    Hindrances, LastCopies, Leave, Offsite, OffsiteChange, Status, UsagePart, UsageRequest,
+    Hindrances, LastCopies, Leave, Offsite, OffsiteChange, OffsiteDetails, OffsiteProgress, Status,
+    UsagePart, UsageRequest,
 };
 use crate::{
     activity::Overview,
@@ -290,4 +291,10 @@ pub trait Admin {
 
     /// The notes on disks, each with its minion and path. Since revision 11.
     async fn disk_notes() -> Result<Vec<(MinionId, String, crate::minion::DiskNote)>, FsError>;
+
+    /// The options and upkeep of off-site backups; `None` until all masters can store them. Since revision 11.
+    async fn offsite_details() -> Result<Option<OffsiteDetails>, FsError>;
+
+    /// The progress of the running off-site backup. Since revision 11.
+    async fn offsite_progress() -> Result<Option<OffsiteProgress>, FsError>;
 }

@@ -65,7 +65,8 @@ pub use minion::{
 };
 pub use minion::{Minion, MinionClient, MinionRequest, MinionResponse};
 pub use offsite::{
-    Offsite, OffsiteBackup, OffsiteChange, OffsitePlan, OffsiteRun, RUN_RENEWAL, RUN_TERM,
+    Offsite, OffsiteBackup, OffsiteChange, OffsiteDetails, OffsiteOptions, OffsitePlan,
+    OffsiteProgress, OffsiteResult, OffsiteRun, RUN_RENEWAL, RUN_TERM,
 };
 pub use past::{
     Erased, Erasing, NAME_CACHED, NAMED_MAX, NamedSnapshot, NamedSnapshots, PINNED_MAX, PastAnswer,

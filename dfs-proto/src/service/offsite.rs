@@ -1,4 +1,4 @@
-//! The schedule and the results of off-site backups. They contain no secret and no file name.
+//! The schedule and the results of off-site backups. They contain no secret, and only the options have paths.
 
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,8 @@ pub struct Offsite {
     pub complete: Option<OffsiteBackup>,
     /// The running backup.
     pub run: Option<OffsiteRun>,
-    /// The machines whose runs have vanished since the last complete one. They may have left locks.
+    /// The machines whose runs have vanished since the last complete one. The reply to a change omits
+    /// them, because an earlier command would remove their locks.
     pub abandoned: Vec<String>,
     /// The machine and the kind of error, if the last run has failed.
     pub failure: Option<(String, String)>,
@@ -68,6 +69,52 @@ impl Offsite {
     pub fn newest(&self) -> Timestamp {
         self.complete.map_or(self.since, |backup| backup.at)
     }
+}
+
+/// The further settings that all machines share.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OffsiteOptions {
+    /// The paths from the root that backups leave out.
+    pub excluded: Vec<String>,
+    /// The limit of the upload in bytes per second, or 0.
+    pub upload_max: u64,
+    /// Whether the storage refuses deletions on purpose.
+    pub is_append_only: bool,
+}
+
+/// The state that only an administrator may read.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OffsiteDetails {
+    /// The settings.
+    pub options: OffsiteOptions,
+    /// The instant of the newest backup, complete or partial.
+    pub saved: Option<Timestamp>,
+    /// The time of the last prune.
+    pub pruned: Option<Timestamp>,
+}
+
+/// The result of a whole run.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OffsiteResult {
+    /// Whether it has saved a backup, complete or partial.
+    pub has_saved: bool,
+    /// The bytes and files of a complete one.
+    pub complete: Option<(u64, u64)>,
+    /// Whether it has pruned the repository.
+    pub has_pruned: bool,
+    /// The kinds of its errors.
+    pub failure: Option<String>,
+}
+
+/// The progress of a run.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OffsiteProgress {
+    /// The command of restic that runs.
+    pub step: String,
+    /// The bytes that the backup has examined.
+    pub bytes: u64,
+    /// Their files.
+    pub files: u64,
 }
 
 /// A change of [`Offsite`]. The log stores it: add new variants at the end.
@@ -85,4 +132,10 @@ pub enum OffsiteChange {
     Abandon(u64),
     /// Records whether a check has found the repository intact.
     Checked(bool),
+    /// Replaces the options. This and the next variants need the call `offsite_details` to return some.
+    Options(OffsiteOptions),
+    /// Like `Renew`, with the progress.
+    Advance(u64, OffsiteProgress),
+    /// Like `End`, for a run that may have both a backup and an error.
+    Finish(u64, OffsiteResult),
 }

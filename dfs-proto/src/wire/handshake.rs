@@ -45,6 +45,8 @@ pub const LOST_LOCKS_REVISION: u8 = 9;
 pub const SIZE_REVISION: u8 = 10;
 /// The first revision with background reads, and with notes on single disks.
 pub const DISKS_REVISION: u8 = 11;
+/// The first revision with the origins of removals, and with the options and progress of off-site backups.
+pub const TRASH_REVISION: u8 = 11;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

@@ -247,7 +247,14 @@ impl Client {
         let gone = [(text.as_str(), None)];
         self.world.names(self.number).begin(&gone, cuts);
         let name = name(&text);
-        let removed = self.dfs.unlink(self.home, &name);
+        let remover = dfs_proto::change::Remover {
+            command: inode.0,
+            began: self.dfs.master_time(),
+            uid: 0,
+            kind: dfs_proto::change::RemoverKind::Tool,
+            program: "rm".to_owned(),
+        };
+        let removed = self.dfs.unlink_by(self.home, &name, Some(remover));
         match self.finish(&format!("unlink of {inode}"), removed).await {
             Ok(_) => self.world.names(self.number).done(&gone, cuts),
             Err(error) => self.unmade("unlink", &error),

@@ -24,7 +24,7 @@ use dfs_proto::{
 };
 use dfs_proto::{
     session::late::{Late, OutboxChange, SetAside},
-    wire::{LATE_REVISION, LOST_LOCKS_REVISION},
+    wire::{LATE_REVISION, LOST_LOCKS_REVISION, TRASH_REVISION},
 };
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -167,7 +167,10 @@ impl Master {
         }
         let send =
             |Revised { client, revision }: Revised<MasterClient>, context| {
-                let (ticket, change) = (taken.ticket(), change.for_revision(revision));
+                let (ticket, mut change) = (taken.ticket(), change.for_revision(revision));
+                if revision < TRASH_REVISION {
+                    change.clear_origin();
+                }
                 async move {
                     match change {
                         Change::Outbox(_) if revision < LATE_REVISION => Ok(Err(outdated())),
@@ -258,7 +261,10 @@ impl Master {
         let taken = session.tickets.take(true).await;
         self.check_round(session, round)?;
         let send = |Revised { client, revision }: Revised<MasterClient>, context| {
-            let (ticket, changes) = (taken.ticket(), changes.clone());
+            let (ticket, mut changes) = (taken.ticket(), changes.clone());
+            if revision < TRASH_REVISION {
+                changes.iter_mut().for_each(|one| one.change.clear_origin());
+            }
             async move {
                 match revision {
                     LATE_REVISION.. => client.batch(context, ticket, changes).await,

@@ -11,15 +11,15 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
     service::{
-        AdminClient, AdminRequest, AdminResponse, Asker, Forgotten, PastEntries, Snapshots, Status,
-        Subject, UndoAnswer, UndoRequest, User,
+        AdminClient, AdminRequest, AdminResponse, Asker, Forgotten, OffsiteProgress, PastEntries,
+        Snapshots, Status, Subject, UndoAnswer, UndoRequest, User,
     },
     view::{Cookie, Listing},
     wire::{DISKS_REVISION, GROUP_REVISION, Revised},
 };
 use dfs_proto::{
     service::{Condition, DiffPage, DiffRequest, Erased, Erasing, Fleet, UsagePart, UsageRequest},
-    wire::{MACHINES_REVISION, PAST_REVISION, SIZE_REVISION, UPKEEP_REVISION},
+    wire::{MACHINES_REVISION, PAST_REVISION, SIZE_REVISION, TRASH_REVISION, UPKEEP_REVISION},
 };
 use parking_lot::Mutex;
 use std::{collections::HashSet, io::ErrorKind};
@@ -110,6 +110,7 @@ impl Calls {
                 Ok(master) => relayed(master.disk_notes(context).await),
                 Err(_) => Ok(Vec::new()),
             }),
+            Call::OffsiteProgress {} => To::OffsiteProgress(self.offsite_progress(context).await),
             Call::Condition { .. } => To::Condition(self.condition(context).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),
             Call::Usage { asker, request } => To::Usage(self.usage(context, asker, request).await),
@@ -234,6 +235,14 @@ impl Calls {
             is_privileged,
             ..stated
         }
+    }
+
+    async fn offsite_progress(&self, context: Context) -> Result<Option<OffsiteProgress>, FsError> {
+        relayed(
+            self.require(TRASH_REVISION)?
+                .offsite_progress(context)
+                .await,
+        )
     }
 
     async fn usage(

@@ -36,6 +36,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::Masters {}
         | Call::MastersBehind {}
         | Call::DiskNotes {}
+        | Call::OffsiteProgress {}
         | Call::Fleet {}
         | Call::Condition { .. } => Ok(()),
         // The request names no inode, and its path begins at the client's root.
@@ -81,6 +82,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::NameSnapshot { .. }
         | Call::RemoveSnapshot { .. }
         | Call::Offsite { .. }
+        | Call::OffsiteDetails {}
         | Call::SetCold { .. }
         | Call::ColdRules {}
         | Call::Propagated {}

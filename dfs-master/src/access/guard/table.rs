@@ -95,12 +95,12 @@ permit! { AdminRequest, AdminResponse,
     ],
     [OPEN, ADMIN, CLIENT] => [SnapshotSpace, Evictions, Exclusions, Masters, MastersBehind],
     [OPEN, ADMIN] => [SnapshotDirectories, SetSnapshotFloor, SetExclusion, Lead, RemoveMaster],
-    [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances, DiskNotes],
+    [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances, DiskNotes, OffsiteProgress],
     [OPEN, ADMIN, MINION] => [Leave, LastCopies],
     [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
     [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],
     [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules, Usage, Diff, PollErase],
-    [OPEN, ADMIN] => [SetCold, Propagated],
+    [OPEN, ADMIN] => [SetCold, Propagated, OffsiteDetails],
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.

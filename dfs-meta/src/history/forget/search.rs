@@ -2,7 +2,7 @@
 
 use super::{
     purge::Round,
-    walk::{Batch, Walk},
+    walk::{ALWAYS, Batch, Walk},
 };
 use crate::tables::{damage::Damage, txn::Rows};
 use bytes::Bytes;
@@ -80,6 +80,11 @@ impl Search {
         }
         let (mut round, mut unfinished) = (Round::default(), Vec::new());
         for mut purge in mem::take(&mut self.batch.purges) {
+            // A change since the visit may have saved a version for a spared snapshot.
+            if !round.is_full() && self.walk.is_named(read, purge.inode, &ALWAYS)? {
+                self.walk.spared += u64::from(purge.is_counted);
+                continue;
+            }
             let before = round.keys.len();
             let is_finished = !round.is_full() && purge.advance(read, &mut round)?;
             if round.keys.len() > before && purge.is_counted && self.counted.insert(purge.inode) {

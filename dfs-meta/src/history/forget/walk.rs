@@ -26,7 +26,7 @@ use std::{
 const VISITS_MAX: usize = 512;
 
 /// The window of an inode that is below the path now. Its whole past is reachable there.
-const ALWAYS: Range<u32> = 0..u32::MAX;
+pub(super) const ALWAYS: Range<u32> = 0..u32::MAX;
 
 /// The work for some entries.
 #[derive(Default)]
@@ -122,7 +122,7 @@ impl Walk {
     }
 
     /// Whether a named snapshot needs an old state of an inode, or its ended `entry`.
-    fn is_named(
+    pub(super) fn is_named(
         &self,
         read: &impl Rows,
         inode: InodeId,

@@ -90,7 +90,7 @@ pub fn aim<V: Rows>(
 /// Whether a removal belongs to a cause.
 pub(super) fn is_caused(removal: &Removal, cause: Cause) -> bool {
     match (&removal.end, cause) {
-        (End::Removed(Some(remover)), Cause::Command(command)) => remover.command == command,
+        (End::Removed(Some(remover)), Cause::Command(command)) => remover.belongs_to(command),
         (End::Removed(None) | End::Unknown, Cause::During(first, last)) => {
             (first..=last).contains(&removal.time.seconds)
         }
@@ -182,8 +182,9 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
             start.meet(&(self.view)(), &self.sight, one.inode, snapshot)?;
             let mut walk = Walk::at(None);
             walk.enter(one.inode, Names::Ended(snapshot), ());
-            let before = one.source(&self.sight.history, self.start(walk, start)?.1);
+            let oldest = self.start(walk, start)?.1;
             let (read, at) = (&(self.view)(), |read, snapshot| Past { read, snapshot });
+            let before = one.source(read, &self.sight.history, oldest)?;
             let entry = at(read, before).row::<DirentRow>((directory, name))?;
             if entry.is_some_and(|entry| entry.inode == one.inode) {
                 snapshot = before;

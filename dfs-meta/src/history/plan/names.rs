@@ -263,7 +263,7 @@ impl Plan {
             (UndoScope::Since(_), ..) => return Ok(None),
             (_, Some((cause, oldest))) if is_absent && is_caused(&one, cause) => {
                 let history = &self.sight.history;
-                let snapshot = one.source(history, oldest);
+                let snapshot = one.source(read, history, oldest)?;
                 let has_name = history.newest_in(snapshot..snapshot + 1).is_some()
                     && Past { read, snapshot }.row::<DirentRow>(entry)?.is_some();
                 if has_name { snapshot } else { newest }
@@ -306,10 +306,12 @@ impl Plan {
             (UndoScope::Since(time), _) => order.is_lt() && one.time.seconds >= time.seconds,
             (_, Some((cause, oldest))) => {
                 let replaces = cause == ONLY_REPLACED || self.job.program.as_deref() == Some(RSYNC);
-                let start = self.sight.history.newest_in(0..oldest + 1);
+                // rsync may have replaced files before its first removal claimed a snapshot.
+                let mut all = self.sight.history.snapshots.iter();
+                let start = all.rfind(|one| one.number <= oldest && !(replaces && one.is_base));
                 let is_near = start
                     .is_some_and(|start| one.time.seconds + SEARCH_SECONDS >= start.time.seconds);
-                match one.snapshot.number >= oldest {
+                match start.is_none_or(|start| one.snapshot.number >= start.number) {
                     true => replaces || order.is_lt(),
                     false => replaces && order.is_lt() && is_near,
                 }

@@ -9,7 +9,7 @@ use crate::{
         key::{Key, KeyBytes, all},
         past::versions,
         row,
-        rows::{Exclusion, InodeRow, SnapshotSpaceRow},
+        rows::{Exclusion, InodeRow, SnapshotSpaceRow, TrashRow},
         txn::{Rows, Txn},
         version::unstamped,
     },
@@ -101,7 +101,7 @@ fn evict(txn: &mut Txn<'_>, now: Timestamp, files: &[InodeId]) -> Result<(), Dam
 }
 
 /// All versions of a file's inode, and of its other rows up to `limit`. The inode thus leaves each
-/// snapshot with or before its content (H2). The states of named snapshots stay (H7).
+/// snapshot with or before its content (H2). The states of named snapshots and of a backup stay (H7).
 fn evictable(
     read: &impl Rows,
     file: InodeId,
@@ -116,7 +116,10 @@ fn evictable(
         (Key::Extent { generation, .. }, Some(row)) if generation != row.generation => false,
         _ => until > stamp,
     };
-    let named = Vec::from_iter(pins::row(read)?.of_names());
+    let named = match read.has::<TrashRow>(())? {
+        true => pins::row(read)?.spared(true),
+        false => pins::row(read)?.of_names().collect(),
+    };
     let (mut found, mut spared) = (Vec::new(), Vec::new());
     for (prefix, limit) in [
         (inode, usize::MAX),

@@ -25,7 +25,7 @@ impl Basis {
     /// Reads singleton rows. `None` without a complete index.
     pub fn of(read: &impl Rows) -> Result<Option<Basis>, Damage> {
         let era = read.row::<EraRow>(())?.unwrap_or_default().next;
-        let named = pins::row(read)?.of_names().collect();
+        let named = pins::row(read)?.spared(true);
         Ok(index::complete(read)?.map(|index| Basis {
             era,
             turnover: index.turnover,

@@ -1,7 +1,8 @@
 //! Measures the old contents by file and by quota, in a scan of the old extents that can pause.
 //!
 //! A byte that several old extents share counts for one of them. A byte that a present file shares
-//! counts for none, because an eviction would not free it. A byte of a named snapshot counts apart.
+//! counts for none, because an eviction would not free it. A byte of a named snapshot counts apart,
+//! as does one of a running backup.
 //! A coded byte counts by the space that it takes.
 
 use crate::{
@@ -166,7 +167,7 @@ impl Survey {
     /// Distinguishes the contents of pinned snapshots.
     #[must_use]
     pub fn beside(mut self, pins: &PinsRow) -> Survey {
-        self.pinned = (pins.of_names().collect(), pins.in_use().collect());
+        self.pinned = (pins.spared(true), pins.in_use().collect());
         self.pinned.1.sort_unstable();
         self.unread = self.pinned.1.first().map(|_| Tally::default());
         self

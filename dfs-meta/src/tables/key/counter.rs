@@ -55,6 +55,10 @@ pub enum Counter {
     Cold,
     /// `C x`: the state of the index of changes.
     Index,
+    /// `C T`: the snapshots that removals have claimed.
+    Trash,
+    /// `C O`: the options and the upkeep of off-site backups.
+    Offsite,
 }
 
 impl Counter {
@@ -86,6 +90,8 @@ impl Counter {
             Counter::Pins => b'q',
             Counter::Cold => b'z',
             Counter::Index => b'x',
+            Counter::Trash => b'T',
+            Counter::Offsite => b'O',
         }
     }
 
@@ -117,6 +123,8 @@ impl Counter {
             b'q' => Counter::Pins,
             b'z' => Counter::Cold,
             b'x' => Counter::Index,
+            b'T' => Counter::Trash,
+            b'O' => Counter::Offsite,
             _ => return None,
         })
     }

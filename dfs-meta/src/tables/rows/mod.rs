@@ -31,8 +31,8 @@ pub use counter::{
 pub use dirent::{DirentRow, ListingRow};
 pub use extent::{ExtentId, ExtentRow, TrimRow, UseId, UseRow};
 pub use history::{
-    Aim, Cause, Cloning, EraRow, HistoryRow, Job, JobPin, JobsRow, Named, PinsRow, Running,
-    RunningRow, Snapshot, SnapshotSpaceRow, UndoRow, UndoneRow,
+    Aim, Cause, Claim, Cloning, EraRow, HistoryRow, Job, JobPin, JobsRow, Named, OffsiteRow,
+    PinsRow, Running, RunningRow, Snapshot, SnapshotSpaceRow, TrashRow, UndoRow, UndoneRow,
 };
 pub use index::{EndingRow, IndexRow, LinkRow};
 pub use inline::InlineRow;

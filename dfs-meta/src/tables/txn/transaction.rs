@@ -11,7 +11,8 @@ use crate::tables::{
     key::{Class, EndingId, Key, KeyRange},
     row::{self, Row},
     rows::{
-        BoundedRow, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, LinkRow, UseRow,
+        BoundedRow, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, LinkRow, TrashRow,
+        UseRow,
     },
     txn::{
         merge,
@@ -113,7 +114,12 @@ impl<'v> Txn<'v> {
 
     /// Records the removal of an inode's last name in the inode's version, if no snapshot has that
     /// name, which has the stamp `since`. The newest one may have the inode under an earlier name.
-    pub fn note_end(&mut self, attr: &Attr, since: u32, end: &End) -> Result<(), Damage> {
+    pub fn note_end(
+        &mut self,
+        attr: &Attr,
+        (directory, since): (InodeId, u32),
+        end: &End,
+    ) -> Result<(), Damage> {
         let key = Key::Inode(attr.inode);
         if let Some(newest) = self
             .era()?
@@ -121,7 +127,12 @@ impl<'v> Txn<'v> {
             .filter(|newest| since > *newest && attr.links == 0)
             && let Fate::Saved { since, until, row } = last_saved(self, key, newest)?
         {
-            let (ended, cause, row) = (self.now, &end.encode()[..], &row[..]);
+            let cause = match self.has::<TrashRow>(())? {
+                true => end.encode_in(directory),
+                false if *end == End::Renamed => return Ok(()),
+                false => end.encode(),
+            };
+            let (ended, cause, row) = (self.now, &cause[..], &row[..]);
             self.put_version(
                 key,
                 until,

@@ -7,3 +7,4 @@ mod index;
 mod pins;
 mod random;
 mod script;
+mod trash;

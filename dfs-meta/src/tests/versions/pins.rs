@@ -22,7 +22,8 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
     service::{
-        Asker, PastAnswer, PastQuery, PastRequest, Retention, Subject, UndoRequest, UndoScope, User,
+        Asker, OffsiteChange, OffsitePlan, PastAnswer, PastQuery, PastRequest, Retention, Subject,
+        UndoRequest, UndoScope, User,
     },
     time::Timestamp,
     view::Content,
@@ -30,7 +31,7 @@ use dfs_proto::{
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn history(bench: &mut Script, change: HistoryChange) {
+pub(super) fn history(bench: &mut Script, change: HistoryChange) {
     assert_eq!(bench.act(Act::History(change)), Outcome::Done);
 }
 
@@ -108,10 +109,12 @@ fn erode(bench: &mut Script, rng: &mut SmallRng) {
         _ => {
             let named = pins::row(&bench.reader().view_tables())
                 .unwrap()
-                .of_names()
-                .collect();
+                .spared(true);
             let mut search = bench.search("/", Some(0)).sparing(named);
-            while bench.step(&mut search, |_| {}).is_none() {}
+            while bench
+                .step(&mut search, |bench| change(bench, rng))
+                .is_none()
+            {}
             assert!(matches!(
                 search.step(&bench.reader().view_tables()),
                 Ok(Step::Done(_))
@@ -174,6 +177,81 @@ fn a_named_snapshot_stays_a_plain_copy_through_exclusion_expiry_eviction_and_a_u
         assert_eq!(survey.all.bytes, 0, "seed {seed}");
     }
     assert!(files > 1000, "{files}");
+}
+
+#[test]
+fn no_forget_or_eviction_changes_the_snapshot_of_a_running_backup() {
+    let mut files = 0;
+    for seed in 0..60 {
+        let (bench, rng) = (&mut Script::after(""), &mut SmallRng::seed_from_u64(seed));
+        history(bench, HistoryChange::Trash(true));
+        (0..200).for_each(|_| change(bench, rng));
+        let plan = OffsitePlan {
+            repository: String::new(),
+            every: Default::default(),
+            keep: [1; 5],
+        };
+        for step in [
+            OffsiteChange::Plan(Some(plan)),
+            OffsiteChange::Begin(1, String::new()),
+        ] {
+            history(bench, HistoryChange::Pin(PinChange::Offsite(step)));
+        }
+        let (snapshot, copy) = (
+            bench.history().snapshots.last().unwrap().number,
+            present(bench),
+        );
+        for _ in 0..8 {
+            erode(bench, rng);
+            (0..10).for_each(|_| change(bench, rng));
+        }
+        assert_eq!(
+            walk(bench, (&Asker::privileged(), snapshot)),
+            copy,
+            "seed {seed}"
+        );
+        files += copy.len();
+    }
+    assert!(files > 100, "{files}");
+}
+
+#[test]
+fn a_rename_within_its_directory_hides_no_file_from_a_colleague() {
+    let user = User {
+        uid: 7,
+        gid: 9,
+        groups: Vec::new(),
+    };
+    let asker = Asker {
+        user,
+        is_privileged: false,
+        ..Asker::privileged()
+    };
+    for (to, is_shown) in [("/team/old", true), ("/private/old", false)] {
+        for end in [
+            "",
+            "rm X",
+            "snap; rm X",
+            "mv /team/f X",
+            "snap; mv /team/f X",
+        ] {
+            let bench =
+                &mut Script::after("mkdir /team; mkdir /private; chmod /private 700; put /team/f");
+            for step in [
+                HistoryChange::Index,
+                HistoryChange::Index,
+                HistoryChange::Trash(true),
+            ] {
+                history(bench, step);
+            }
+            let snapshot = name(bench);
+            bench.run(
+                &format!("mv /team/f /team/g; mv /team/g X; put /team/f; {end}").replace('X', to),
+            );
+            let opened = ask(bench, (&asker, snapshot), "/team/f", PastQuery::Open);
+            assert_eq!(opened.is_ok(), is_shown, "{to}: {end}");
+        }
+    }
 }
 
 /// The files that a user's `undo --at` of a top name would copy.

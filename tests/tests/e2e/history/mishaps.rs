@@ -31,7 +31,7 @@ fn a_file_replaced_before_the_removal_of_its_directory_returns() {
     });
     run(
         &cluster,
-        "since=$(date '+%F %T'); rm -r thesis; dfs undo thesis --since \"$since\"; says old cat thesis/main",
+        "since=$(date '+%F %T'); writer 'shutil.rmtree(\"thesis\")'; dfs undo thesis --since \"$since\"; says old cat thesis/main",
     );
     cluster.end();
 }

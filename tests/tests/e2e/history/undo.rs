@@ -176,8 +176,8 @@ mod as_root {
         cluster.announce(logs::DISK_FULL);
         run(
             &cluster,
-            "mkdir -p a/b; touch a/b/c kept; dfs snapshot create; touch brief; rm -r a brief
-            fails 'only between two snapshots' dfs undo brief
+            "mkdir -p a/b; touch a/b/c kept; dfs snapshot create; touch brief; writer 'os.remove(\"brief\")'; rm -r a
+            fails 'between two snapshots' dfs undo brief
             fails 'dfs undo a`' dfs undo a/b
             fails 'no snapshot is that old; the oldest is from 2' dfs undo kept --at 3d
             fails 'dfs history brief' dfs undo brief --at 0s

@@ -19,6 +19,29 @@ mod as_root {
     }
 
     #[test]
+    fn a_tree_returns_however_young_it_was_also_beside_a_build() {
+        run(
+            r#"mkdir -p $top/tree/sub; for n in $(seq 20); do seq $((n * 300)) > $top/tree/sub/$n; done; seq 999999 > $top/tree/large
+            chmod 777 .; round() { echo $1 >> $top/tree/sub/1; as 11 sh -ec "cp -r $top/tree .; rm -rf tree; dfs undo tree"; diff -r $top/tree tree; }
+            round 1; round 2; round 3
+            as 11 sh -c 'n=0; until test -e stop; do n=$((n + 1)); echo > $n.o; rm $n.o; test $n != 100 || : > busy; done' &
+            until test -e busy; do kill -0 $!; done 2> /dev/null; round 4; touch stop; wait
+            echo young > file; rm file; dfs undo file; says young cat file; dfs check"#,
+        );
+    }
+
+    #[test]
+    fn a_clone_follows_a_last_slash_and_a_diff_names_an_opened_directory() {
+        run(
+            r#"mkdir v7; touch v7/file; ln -s v7 current; dfs clone current/ try; dfs clone current link; [ -L link ]
+            rm try/file; [ -e v7/file ]; fails directory dfs clone v7/file/ other
+            ln -s try into; dfs clone current/file into/; [ -f try/file ]
+            dfs snapshot create s; setfacl -d -m u:12:rwx v7; setfattr -n user.a -v b try
+            [ "$(dfs diff . --from s | xargs)" = 'changed try/ changed v7/' ]"#,
+        );
+    }
+
+    #[test]
     fn a_user_undoes_and_forgets_on_the_mount_of_roots_cluster() {
         run(
             r#"install -d -o 11 home; install -d -g 50 -m 2775 team; as 11 sh -c 'echo 1 > home/thesis; echo 2 > home/key'

@@ -3,15 +3,17 @@
 mod job;
 mod pins;
 mod space;
+mod trash;
 
 pub use job::{Aim, Cause, Job, JobsRow};
 pub use pins::{Cloning, JobPin, Named, PinsRow};
 pub use space::SnapshotSpaceRow;
+pub use trash::{Claim, TrashRow};
 
 use crate::tables::key::{Counter, Key};
 use dfs_proto::{
     id::InodeId,
-    service::{Retention, UndoReport, UndoRequest},
+    service::{OffsiteDetails, Retention, UndoReport, UndoRequest},
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -35,7 +37,7 @@ pub struct Snapshot {
     pub number: u32,
     /// The time, which never precedes that of an earlier snapshot.
     pub time: Timestamp,
-    /// Whether only a copy of the present asked for it. It expires after that undo, and displaces no other snapshot.
+    /// Whether only a pin or the trash retains it. It is not listed, and displaces no other snapshot.
     pub is_base: bool,
 }
 
@@ -108,6 +110,13 @@ pub struct UndoneRow {
 }
 
 super::counter::counter!(UndoneRow, Undone, "earlier undos");
+
+/// The options and the upkeep of off-site backups. The row needs format level 9.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OffsiteRow(pub OffsiteDetails);
+
+super::counter::counter!(OffsiteRow, Offsite, "off-site backups");
+super::counter::counter!(TrashRow, Trash, "trash");
 
 #[cfg(test)]
 mod tests {

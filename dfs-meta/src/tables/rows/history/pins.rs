@@ -78,6 +78,15 @@ impl PinsRow {
         self.named.iter().map(|one| one.snapshot)
     }
 
+    /// The snapshots that lose no file, in ascending order: that of a running backup, and the `named` ones.
+    pub fn spared(&self, named: bool) -> Vec<u32> {
+        let run = self.offsite.iter().flat_map(|offsite| &offsite.run);
+        let mut all = Vec::from_iter(run.map(|run| run.snapshot));
+        all.extend(self.of_names().filter(|_| named));
+        all.sort_unstable();
+        all
+    }
+
     /// The snapshots of a running clone and a running backup.
     pub fn of_copies(&self) -> impl Iterator<Item = u32> {
         let run = self.offsite.iter().flat_map(|offsite| &offsite.run);

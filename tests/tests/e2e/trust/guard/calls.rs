@@ -154,6 +154,8 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] RemoveMaster { member: 99 }
         [Client, Minion, Admin] Fleet {}
         [Client, Minion, Admin] DiskNotes {}
+        [Client, Minion, Admin] OffsiteProgress {}
+        [Admin] OffsiteDetails {}
         [Client, Minion, Admin] Hindrances { machine: "none".to_owned() }
         [Minion, Admin] Leave { machine: "none".to_owned(), leave: dfs_proto::service::Leave::Cancelled }
         [Admin] Events { before: 1, limit: 1 }

@@ -1,0 +1,159 @@
+//! Makes a removal claim a snapshot. The applier does this, so a deferred removal needs no round trip.
+//!
+//! A process claims one before its first removal, because a tree must return from one instant. It claims
+//! another if a file arrives later that another mount had written before.
+
+use super::shares::{self, CLAIMS_MAX};
+use crate::{
+    history::{take::take_whole, tree},
+    tables::{
+        damage::Damage,
+        past::Past,
+        rows::{Claim, DirentRow, HistoryRow, InodeRow, TrashRow},
+        txn::{Rows, Txn},
+    },
+};
+use dfs_proto::{
+    change::{Remover, RemoverKind},
+    id::InodeId,
+    name::Name,
+    service::Retention,
+    time::Timestamp,
+};
+
+/// A stamp has 31 bits. The numbers above this one last five centuries of minutes.
+const NUMBER_MAX: u32 = 7 << 28;
+/// A claim ends with this many later listed snapshots at the earliest, so it lasts a whole interval.
+const LATER_MIN: usize = 2;
+
+/// The row.
+pub fn row(read: &impl Rows) -> Result<TrashRow, Damage> {
+    Ok(read.row(())?.unwrap_or_default())
+}
+
+/// Opens or closes the trash. Closing empties it.
+pub(in crate::history) fn set_open(txn: &mut Txn<'_>, is_open: bool) -> Result<(), Damage> {
+    let mut claims = row(txn)?.claims;
+    claims.retain(|_| is_open);
+    txn.put((), &TrashRow { is_open, claims });
+    Ok(())
+}
+
+/// The claimed snapshots that stay. Each lasts as long as a minute snapshot of its age.
+pub(in crate::history) fn retained(
+    read: &impl Rows,
+    history: &HistoryRow,
+    retention: Retention,
+) -> Result<Vec<u32>, Damage> {
+    let mut listed = history.snapshots.iter().rev().filter(|one| !one.is_base);
+    let oldest = listed.nth(usize::from(retention.minutes).max(LATER_MIN) - 1);
+    let stays = |number: &u32| {
+        retention != Retention::NONE && oldest.is_none_or(|oldest| *number >= oldest.number)
+    };
+    let claims = row(read)?.claims.into_iter();
+    Ok(claims.map(|claim| claim.snapshot).filter(stays).collect())
+}
+
+/// Stops charging the claims on a snapshot from which an undo restores.
+pub(in crate::history) fn refund(txn: &mut Txn<'_>, snapshot: u32) -> Result<(), Damage> {
+    if let Some(mut trash) = txn.row::<TrashRow>(())? {
+        let claims = trash.claims.iter_mut();
+        claims
+            .filter(|claim| claim.snapshot == snapshot)
+            .for_each(|claim| claim.charged = None);
+        txn.put((), &trash);
+    }
+    Ok(())
+}
+
+/// Whether a snapshot has an entry as it is now, apart from the effects of other removals.
+fn has(
+    txn: &Txn<'_>,
+    snapshot: Option<u32>,
+    entry: (InodeId, &Name),
+    (inode, row): (InodeId, &InodeRow),
+) -> Result<bool, Damage> {
+    let since = txn.since::<DirentRow>(entry)?;
+    let Some(snapshot) = snapshot.filter(|snapshot| *snapshot >= since) else {
+        return Ok(false);
+    };
+    let state = |row: &InodeRow| {
+        let content = (!row.is_directory()).then_some((row.data_version, row.mtime));
+        (content, row.mode, row.uid, row.gid)
+    };
+    Ok(txn.since::<InodeRow>(inode)? <= snapshot
+        || tree::linked(
+            &Past {
+                read: txn,
+                snapshot,
+            },
+            inode,
+        )?
+        .is_some_and(|old| state(&old) == state(row)))
+}
+
+/// Claims a snapshot with an entry that is about to be removed, if its remover has rate left.
+pub fn before_removal(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    entry @ (parent, name): (InodeId, &Name),
+    remover: &Remover,
+) -> Result<(), Damage> {
+    // Compilers, editors and databases remove their own temporary files.
+    if remover.kind == RemoverKind::Writer {
+        return Ok(());
+    }
+    let mut trash = row(txn)?;
+    let found = tree::present(txn, parent, name)?;
+    let Some((inode, row)) = found.filter(|(_, row)| trash.is_open && !row.is_excluded()) else {
+        return Ok(());
+    };
+    let history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    trash
+        .claims
+        .retain(|one| history.newest_in(one.snapshot..one.snapshot + 1).is_some());
+    let listed = history.snapshots.iter().rfind(|one| !one.is_base);
+    let needed = trash
+        .claims
+        .iter()
+        .rfind(|one| one.is_needed && one.command == remover.command);
+    let lasting = listed
+        .map(|one| one.number)
+        .max(needed.map(|one| one.snapshot));
+    let is_needed = !has(txn, lasting, entry, (inode, &row))?;
+    match trash.claims.iter_mut().rfind(|one| one.is_of(remover)) {
+        Some(_) if !is_needed => return Ok(()),
+        // A file that is being written returns from the same instant as its neighbours.
+        Some(own)
+            if row.mtime >= remover.began
+                || has(txn, Some(own.snapshot), entry, (inode, &row))? =>
+        {
+            own.is_needed = true
+        }
+        _ => {
+            let digest = |sum: u16, byte: &u8| sum.wrapping_mul(31).wrapping_add((*byte).into());
+            let mut claim = Claim {
+                snapshot: txn.era()?.next,
+                origin: (remover.uid, remover.origin()),
+                command: remover.command,
+                began: remover.began,
+                entry: (parent, name.as_bytes().iter().fold(0, digest)),
+                charged: Some(now.seconds),
+                is_needed,
+            };
+            // A long forget stops the expiry of displaced snapshots.
+            let unlisted = history.snapshots.iter().filter(|one| one.is_base).count();
+            let has_room = unlisted < 4 * CLAIMS_MAX && claim.snapshot < NUMBER_MAX;
+            if history.retention == Retention::NONE
+                || !has_room
+                || !shares::admit(&mut trash.claims, &claim, now)
+            {
+                return Ok(());
+            }
+            claim.snapshot = take_whole(txn, now, true)?;
+            trash.claims.push(claim);
+        }
+    }
+    txn.put((), &trash);
+    Ok(())
+}

@@ -1,0 +1,7 @@
+//! The trash: unlisted snapshots from just before removals, so that an undo also returns young files (H11).
+
+mod claims;
+mod shares;
+
+pub use claims::{before_removal, row};
+pub(super) use claims::{refund, retained, set_open};
