@@ -61,7 +61,7 @@ install_offsite_tools() {
     fi
 }
 
-has_offsite_tools() { has minio && { echo 0.17; restic version | cut -d ' ' -f 2; } | sort -CV; }
+has_offsite_tools() { has minio && { echo 0.17.1; restic version | cut -d ' ' -f 2; } | sort -CV; }
 
 has_runner() {
     local found
@@ -104,7 +104,7 @@ lacks() {
     needs "RWF_NOWAIT on the build's disk, as in overlayfs" 'test(a_loan_delivers_only_verified_bytes)' \
         reads_without_waiting "${CARGO_TARGET_DIR:-target}/debug/dfs"
     needs "a TMPDIR on a disk" 'test(slow::uncached::)' test "$(stat -fc %T "${TMPDIR:-/tmp}")" != tmpfs
-    needs "restic 0.17 and minio, or micromamba to fetch them" 'test(snapshots::offsite::)' has_offsite_tools
+    needs "restic 0.17.1 and minio, or micromamba to fetch them" 'test(/snapshots::(offsite|repository)::/)' has_offsite_tools
     needs "the history of git, as in a shallow clone" 'test(masters::upgrade::)' scripts/earlier-builds --check
     needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'
     needs "Linux 6.6" 'test(the_birth_time_survives)' sh -c '{ echo 6.6; uname -r; } | sort -CV'

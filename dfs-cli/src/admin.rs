@@ -1,6 +1,7 @@
 //! Client of the master's admin service: connects with a deadline, sends requests, resolves paths.
 
 pub(crate) mod leader;
+mod paths;
 pub(crate) mod patience;
 
 use crate::{
@@ -19,13 +20,14 @@ use dfs_proto::{
     service::{POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
     service::{Status, User},
     wire::{Address, Client, GROUP_REVISION, Keyring, Revised, within},
-    wire::{DISKS_REVISION, MACHINES_REVISION, SIZE_REVISION, UPKEEP_REVISION},
+    wire::{DISKS_REVISION, MACHINES_REVISION, SIZE_REVISION, TRASH_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
 use nix::{
     errno::Errno,
     unistd::{AccessFlags, Gid, access, getegid, geteuid, getgroups},
 };
+use paths::{below, normal};
 use std::{path::Path, time::Duration};
 use tarpc::client::RpcError;
 use tokio::time::Instant;
@@ -281,6 +283,18 @@ impl Admin {
         );
         let asked = client.diff(within(PAGE_TIMEOUT), asker, Default::default());
         Ok(if_offered(self.call("status", asked).await)?.is_some())
+    }
+
+    /// The progress of the running off-site backup, if the leader and any relay know it.
+    pub(crate) async fn offsite_progress(
+        &self,
+    ) -> Result<Option<dfs_proto::service::OffsiteProgress>, Failure> {
+        if self.relayed.is_none() && self.revision < TRASH_REVISION {
+            return Ok(None);
+        }
+        let client = self.own_link().await;
+        let asked = self.call("status", client.offsite_progress(within(PAGE_TIMEOUT)));
+        Ok(if_offered(asked.await)?.flatten())
     }
 
     /// Rejects the calls about the past for an earlier master or relay.
@@ -555,51 +569,5 @@ fn lacks_key(address: &Address) -> bool {
     match address {
         Address::Unix(socket) => access(socket, AccessFlags::W_OK) == Err(Errno::EACCES),
         _ => keyring().principal().is_none(),
-    }
-}
-
-/// Strips the mount point from an absolute path, leaving a leading `/`.
-fn below<'a>(path: &'a [u8], point: &Path) -> Option<&'a [u8]> {
-    use std::os::unix::ffi::OsStrExt;
-    let rest = path.strip_prefix(point.as_os_str().as_bytes())?;
-    match rest {
-        [] => Some(b"/"),
-        [b'/', ..] => Some(rest),
-        _ => None,
-    }
-}
-
-/// Removes `.`, `..` and empty components. Returns `None` if the path escapes its root.
-fn normal(path: &[u8]) -> Option<Vec<u8>> {
-    let mut names: Vec<&[u8]> = Vec::new();
-    for name in path.split(|b| *b == b'/') {
-        match name {
-            b"" | b"." => {}
-            b".." => {
-                names.pop()?;
-            }
-            name => names.push(name),
-        }
-    }
-    Some([b"/", names.join(&b'/').as_slice()].concat())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_are_normalized() {
-        assert_eq!(normal(b"/a/./b/../c//d").as_deref(), Some(&b"/a/c/d"[..]));
-        assert_eq!(normal(b"/").as_deref(), Some(&b"/"[..]));
-        assert_eq!(normal(b"/a/../.."), None);
-    }
-
-    #[test]
-    fn links_into_the_mount_stay_in_it() {
-        let point = Path::new("/mnt/dfs");
-        assert_eq!(below(b"/mnt/dfs/a", point), Some(&b"/a"[..]));
-        assert_eq!(below(b"/mnt/dfs", point), Some(&b"/"[..]));
-        assert_eq!(below(b"/mnt/dfsx", point), None);
     }
 }

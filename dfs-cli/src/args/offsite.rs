@@ -2,7 +2,7 @@
 
 use super::Master;
 use clap::{Args, Subcommand};
-use dfs_host::settings::parse_period;
+use dfs_host::settings::{parse_bytes, parse_period};
 use std::{path::PathBuf, time::Duration};
 
 /// Subcommands of `dfs offsite`.
@@ -11,9 +11,9 @@ pub(crate) enum Offsite {
     /// Create a repository and its key, and back up to it regularly
     ///
     /// For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the key file stores them. For SFTP, root
-    /// must log in without a prompt. This needs restic 0.17 or later.
+    /// must log in without a prompt. This needs restic 0.17.1 or later.
     Init(OffsiteInit),
-    /// Let this machine make the backups too, or change their schedule
+    /// Let this machine make the backups too, or change their settings
     Join(OffsiteJoin),
     /// Make a backup now
     Run(OffsiteRun),
@@ -40,6 +40,27 @@ pub(crate) struct OffsiteSchedule {
     /// [default: 7d,4w,12m]
     #[arg(long, value_name = "COUNTS", value_parser = parse_keep)]
     pub(crate) keep: Option<[u16; 5]>,
+
+    /// Leave out this directory, given on a mount or from the root; repeat it for several, which replace
+    /// the earlier ones
+    #[arg(long, value_name = "PATH")]
+    pub(crate) exclude: Vec<PathBuf>,
+
+    /// Leave out nothing any more
+    #[arg(long, conflicts_with = "exclude")]
+    pub(crate) no_exclude: bool,
+
+    /// Upload at most this many bytes per second, like 2MiB; 0 ends the limit
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
+    pub(crate) limit_upload: Option<u64>,
+
+    /// The storage refuses deletions: expire and prune nothing
+    #[arg(long)]
+    pub(crate) append_only: bool,
+
+    /// Expire and prune again
+    #[arg(long, conflicts_with = "append_only")]
+    pub(crate) no_append_only: bool,
 
     /// Install no systemd timer; run `dfs offsite run --if-due` from cron instead
     #[arg(long)]
@@ -124,6 +145,13 @@ pub(crate) struct OffsiteRestore {
     /// Also accept a backup that lacks files
     #[arg(long)]
     pub(crate) partial: bool,
+}
+
+fn parse_rate(text: &str) -> Result<u64, String> {
+    match parse_bytes(text.trim().trim_end_matches("/s")).map_err(|error| error.to_string())? {
+        1..16_384 => Err("the lowest limit is 16KiB; write it with a unit, like 2MiB".to_owned()),
+        rate => Ok(rate),
+    }
 }
 
 fn parse_keep(text: &str) -> Result<[u16; 5], String> {

@@ -140,13 +140,8 @@ pub(crate) async fn run(args: &args::CloneTree, out: &mut dyn Write) -> Result<(
         return Err(target.not_undone(format!("no clone was made: {why}{advice}")));
     }
     let (files, bytes) = (count(report.files, "file"), show_bytes(report.bytes));
-    print(
-        out,
-        format!(
-            "{}: cloned {files} ({bytes}) from {}",
-            target.shown, source.shown
-        ),
-    )?;
+    let (from, to) = (&source.shown, &target.shown);
+    print(out, format!("{to}: cloned {files} ({bytes}) from {from}"))?;
     list_omitted(&answer.notes, (&source, hidden.as_bytes()), out)?;
     match report.foreign + report.lost + report.skipped {
         0 => Ok(()),

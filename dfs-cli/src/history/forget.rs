@@ -115,19 +115,21 @@ pub(crate) async fn run(
         )?;
     }
     if !changed.is_empty() {
-        let names = Vec::from_iter(changed.iter().map(|name| printable(name.as_bytes())));
-        print(
-            out,
-            format!("this has changed the named snapshots {}", names.join(", ")),
-        )?;
+        let names =
+            Vec::from_iter(changed.iter().map(|name| printable(name.as_bytes()))).join(", ");
+        print(out, format!("this has changed the named snapshots {names}"))?;
     }
     if has_offsite {
         print(
             out,
-            "off-site backups still have it; `restic rewrite --exclude` erases it there",
+            "off-site backups still have it; `restic rewrite --forget --exclude /files/PATH` and `restic prune` erase it there",
         )?;
     }
     match foreign {
+        _ if spared > 0 && has_offsite => Err(target.not_undone(format!(
+            "the past of {} stays, because a running backup or a named snapshot has it; repeat this with sudo when `dfs status` shows no running backup",
+            count(spared, "file")
+        ))),
         _ if spared > 0 => Err(target.not_undone(format!(
             "the past of {} stays, because a named snapshot has it; an administrator's `sudo dfs forget` includes those",
             count(spared, "file")

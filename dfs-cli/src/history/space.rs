@@ -12,7 +12,9 @@ use dfs_host::{
     report::evicted,
     settings::show_bytes,
 };
-use dfs_proto::service::{Eviction, EvictionCause, NamedSnapshots, Offsite, SnapshotSpace};
+use dfs_proto::service::{
+    Eviction, EvictionCause, NamedSnapshots, Offsite, OffsiteProgress, SnapshotSpace,
+};
 use serde_json::{Value, json};
 use std::{io::Write, time::Duration};
 
@@ -29,9 +31,10 @@ pub(crate) struct Summary {
     evictions: Vec<Eviction>,
     named: NamedSnapshots,
     offsite: Option<Offsite>,
+    progress: Option<OffsiteProgress>,
 }
 
-fn offsite_line(state: &Offsite) -> String {
+fn offsite_line(state: &Offsite, progress: Option<&OffsiteProgress>) -> String {
     let age = |at| span(SystemClock.wall().millis_since(at));
     let complete = state
         .complete
@@ -46,14 +49,27 @@ fn offsite_line(state: &Offsite) -> String {
     let checked = state
         .checked
         .map(|(at, _)| format!("; checked {} ago", age(at)));
-    let run = state
-        .run
-        .as_ref()
-        .map(|run| format!("; running on {}", printable(run.host.as_bytes())));
+    let run = state.run.as_ref().map(|run| {
+        format!(
+            "; running on {} for {}",
+            printable(run.host.as_bytes()),
+            age(run.at)
+        )
+    });
+    let progress = progress.map(|progress| match &*progress.step {
+        "prune" => ", freeing space".to_owned(),
+        "check" => ", verifying the repository".to_owned(),
+        _ => format!(
+            ", {} in {} so far",
+            show_bytes(progress.bytes),
+            count(progress.files, "file")
+        ),
+    });
     format!(
-        "offsite   {complete}{}{}\n",
+        "offsite   {complete}{}{}{}\n",
         checked.unwrap_or_default(),
-        run.unwrap_or_default()
+        run.unwrap_or_default(),
+        progress.unwrap_or_default()
     )
 }
 
@@ -74,11 +90,16 @@ impl Summary {
             0 => Vec::new(),
             _ => if_offered(ask!(admin, "status", evictions()).await)?.unwrap_or_default(),
         };
+        let progress = match offsite.as_ref().is_some_and(|state| state.run.is_some()) {
+            true => admin.offsite_progress().await?,
+            false => None,
+        };
         Ok(Some(Summary {
             space,
             evictions,
             named,
             offsite,
+            progress,
         }))
     }
 
@@ -107,7 +128,11 @@ impl Summary {
                 "named     {number} with {bytes} of those contents, which are never freed for writes\n"
             );
         }
-        lines.extend(self.offsite.iter().map(offsite_line));
+        lines.extend(
+            self.offsite
+                .iter()
+                .map(|state| offsite_line(state, self.progress.as_ref())),
+        );
         if space.evicted_files > 0 {
             let last = self.evictions.last();
             let last = last.map(|last| format!("; at {}: {}", local(last.at), evicted(last)));
@@ -130,6 +155,8 @@ impl Summary {
             "bytes": state.complete.map(|backup| backup.bytes),
             "files": state.complete.map(|backup| backup.files),
             "running_on": state.run.as_ref().map(|run| &run.host),
+            "running_bytes": self.progress.as_ref().map(|progress| progress.bytes),
+            "running_files": self.progress.as_ref().map(|progress| progress.files),
             "checked_at_unix_s": state.checked.map(|(at, _)| at.seconds),
         }))
     }

@@ -1,16 +1,22 @@
-//! The backups in a repository: their list, and their expiry.
+//! The backups in a repository: their list, and the tags that say whether each is complete.
+//!
+//! A change of tags needs the exclusive lock, which any reader prevents. A *note* stands in meanwhile: a
+//! tiny backup with the tags of another. Append-only storage retains the copy with the earlier tags.
 
-use super::restic::{Fault, Restic, STALL};
+use super::{
+    restic::{AT_ONCE, Fault, LOCKED, Restic, STALL},
+    settings,
+};
 use crate::{
     failure::Failure,
     history::times::local,
     text::{print, printable, table, thousands},
 };
 use chrono::DateTime;
-use dfs_host::settings::show_bytes;
+use dfs_host::{report::moment, settings::show_bytes};
 use dfs_proto::time::Timestamp;
 use serde_json::{Value, json};
-use std::io::Write;
+use std::{collections::BTreeMap, io::Write, path::Path};
 
 /// restic's host name is this, and the file system's id.
 pub(super) const HOST: &str = "dfs-";
@@ -19,35 +25,110 @@ pub(super) const PARTIAL: &str = "partial";
 pub(super) const COMPLETE: &str = "complete";
 /// Begins a tag with a path that a partial backup lacks.
 pub(super) const LACKS: &str = "lacks:";
+/// Begins a tag with a path that the administrator has excluded.
+pub(super) const WITHOUT: &str = "without:";
+/// The folder of a backup with the file system's root.
+pub(super) const FILES: &str = "files";
+
+/// The host name of notes. Each of their tags has the id of a backup, a colon, and a tag for that backup.
+const NOTES: &str = "notes-of-dfs";
+
+/// A tag with a path. A comma would separate two tags.
+pub(super) fn tag_of(kind: &str, path: &str) -> String {
+    format!("{kind}{}", path.replace(',', r"\x2c"))
+}
 
 /// One backup.
 pub(super) struct Backup {
     pub(super) id: String,
+    /// That id, and those of its copies with earlier tags, which the storage has not deleted.
+    pub(super) ids: Vec<String>,
+    /// The id before a change of tags.
+    pub(super) original: String,
     pub(super) filesystem: String,
     pub(super) at: Timestamp,
     pub(super) is_complete: bool,
     pub(super) bytes: u64,
     pub(super) files: u64,
-    lacks: Vec<String>,
+    tags: Vec<String>,
+    /// Whether only a note has these tags.
+    is_noted: bool,
 }
 
-fn backup(value: &Value) -> Option<Backup> {
-    let tags = Vec::from_iter(value["tags"].as_array()?.iter().filter_map(Value::as_str));
-    let seconds = DateTime::parse_from_rfc3339(value["time"].as_str()?)
-        .ok()?
-        .timestamp();
+impl Backup {
+    pub(super) fn paths(&self, kind: &str) -> Vec<&str> {
+        self.tags
+            .iter()
+            .filter_map(|tag| tag.strip_prefix(kind))
+            .collect()
+    }
+}
+
+/// The contents of a repository.
+pub(super) struct Listing {
+    /// The backups of all file systems, oldest first.
+    pub(super) backups: Vec<Backup>,
+    /// The ids of the notes that no backup needs.
+    pub(super) spent_notes: Vec<String>,
+}
+
+fn tags(value: &Value) -> impl Iterator<Item = &str> {
+    value["tags"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+}
+
+fn backup(value: &Value, notes: &[&Value]) -> Option<Backup> {
+    let (id, time) = (value["id"].as_str()?, value["time"].as_str()?);
+    let noted = notes.iter().flat_map(|note| tags(note));
+    let noted = Vec::from_iter(noted.filter_map(|tag| tag.strip_prefix(id)?.strip_prefix(':')));
+    let is_noted = !noted.is_empty();
+    let tags = if is_noted {
+        noted
+    } else {
+        tags(value).collect()
+    };
+    let seconds = DateTime::parse_from_rfc3339(time).ok()?.timestamp();
     let figure = |key| value["summary"][key].as_u64().unwrap_or(0);
     Some(Backup {
-        id: value["id"].as_str()?.to_owned(),
+        id: id.to_owned(),
+        ids: vec![id.to_owned()],
+        original: value["original"].as_str().unwrap_or(id).to_owned(),
         filesystem: value["hostname"].as_str()?.strip_prefix(HOST)?.to_owned(),
         at: Timestamp { seconds, nanos: 0 },
         is_complete: tags.contains(&COMPLETE),
         bytes: figure("total_bytes_processed"),
         // One file has the settings.
         files: figure("total_files_processed").saturating_sub(1),
-        lacks: tags
+        tags: tags.into_iter().map(str::to_owned).collect(),
+        is_noted,
+    })
+}
+
+async fn listing(restic: &Restic) -> Result<Listing, Fault> {
+    let said = restic.call(&["snapshots", "--no-lock"], STALL).await?;
+    let listed = said.values().find_map(|value| value.as_array().cloned());
+    let mut listed =
+        listed.ok_or_else(|| Fault::new("restic has printed no list of backups", said.errors()))?;
+    listed.sort_by_key(|value| value["original"].is_null());
+    let mut notes = Vec::from_iter(listed.iter().filter(|value| value["hostname"] == NOTES));
+    let mut all = BTreeMap::<_, Backup>::new();
+    for value in &listed {
+        if let Some(one) = backup(value, &notes) {
+            let entry = all.entry((one.at, one.original.clone(), value["tree"].as_str()));
+            entry
+                .and_modify(|tagged| tagged.ids.push(one.id.clone()))
+                .or_insert(one);
+        }
+    }
+    notes.retain(|note| !tags(note).any(|tag| all.values().any(|one| tag.starts_with(&one.id))));
+    Ok(Listing {
+        backups: all.into_values().collect(),
+        spent_notes: notes
             .iter()
-            .filter_map(|tag| Some(tag.strip_prefix(LACKS)?.to_owned()))
+            .filter_map(|note| Some(note["id"].as_str()?.to_owned()))
             .collect(),
     })
 }
@@ -55,13 +136,63 @@ fn backup(value: &Value) -> Option<Backup> {
 /// The backups of all file systems, oldest first.
 pub(super) async fn all(restic: &Restic) -> Result<Vec<Backup>, Fault> {
     restic.id().await?;
-    let said = restic.call(&["snapshots", "--no-lock"], STALL).await?;
-    let listed = said.values().find_map(|value| value.as_array().cloned());
-    let listed =
-        listed.ok_or_else(|| Fault::new("restic has printed no list of backups", said.errors()))?;
-    let mut all = Vec::from_iter(listed.iter().filter_map(backup));
-    all.sort_by_key(|one| one.at);
-    Ok(all)
+    Ok(listing(restic).await?.backups)
+}
+
+/// Tries to replace a backup's tags. Only a listing shows the result, whatever the exit code.
+async fn retag(restic: &Restic, id: &str, tags: &[String]) -> Result<(), Fault> {
+    let words = ["tag", AT_ONCE, "--set", &tags.join(","), id];
+    let said = restic.attempt(&words, Path::new("/"), STALL).await?;
+    match said.code {
+        LOCKED => restic.require(said).map(drop),
+        _ => Ok(()),
+    }
+}
+
+/// Gives a new backup its final tags, by a note if that fails. The note has the settings in `folder`.
+pub(super) async fn mark(
+    restic: &Restic,
+    (id, at): (&str, Timestamp),
+    tags: &[String],
+    folder: &Path,
+) -> Result<(), Fault> {
+    let is_marked = |one: &Backup| one.original == id && one.id != id;
+    if retag(restic, id, tags).await.is_ok() && listing(restic).await?.backups.iter().any(is_marked)
+    {
+        return Ok(());
+    }
+    let tags = Vec::from_iter(tags.iter().map(|tag| format!("{id}:{tag}"))).join(",");
+    // A note must not become restic's `latest`.
+    let time = moment(Timestamp {
+        seconds: at.seconds - 1,
+        ..at
+    });
+    let words = [
+        "backup",
+        "--quiet",
+        "--host",
+        NOTES,
+        "--tag",
+        &tags,
+        "--time",
+        &time,
+        settings::FILE,
+    ];
+    restic
+        .require(restic.attempt(&words, folder, STALL).await?)
+        .map(drop)
+}
+
+/// Copies the tags of notes to their backups, for readers without dfs. Returns the contents afterwards.
+pub(super) async fn settle(restic: &Restic) -> Result<Listing, Fault> {
+    let before = listing(restic).await?;
+    if before.backups.iter().all(|one| !one.is_noted) {
+        return Ok(before);
+    }
+    for one in before.backups.iter().filter(|one| one.is_noted) {
+        retag(restic, &one.id, &one.tags).await?;
+    }
+    listing(restic).await
 }
 
 /// Runs `dfs offsite list`.
@@ -76,15 +207,18 @@ pub(super) async fn list(
         let object = |one: &Backup| {
             json!({
                 "id": one.id, "filesystem": one.filesystem, "at_unix_s": one.at.seconds, "state": state(one),
-                "bytes": one.bytes, "files": one.files, "lacks": one.lacks,
+                "bytes": one.bytes, "files": one.files, "lacks": one.paths(LACKS), "excluded": one.paths(WITHOUT),
             })
         };
         return print(out, all.iter().map(object).collect::<Value>());
     }
     let cells = |one: &Backup| {
-        let lacks = Some(one.lacks.join(", ")).filter(|paths| !paths.is_empty());
-        let lacks = lacks.map(|paths| format!(", lacks {}", printable(paths.as_bytes())));
-        let state = state(one).to_owned() + &lacks.unwrap_or_default();
+        let mut state = state(one).to_owned();
+        for (word, paths) in [("without", one.paths(WITHOUT)), ("lacks", one.paths(LACKS))] {
+            if !paths.is_empty() {
+                state += &format!(", {word} {}", printable(paths.join(", ").as_bytes()));
+            }
+        }
         [
             local(one.at),
             thousands(one.files),
@@ -103,25 +237,4 @@ pub(super) async fn list(
             ),
         ),
     }
-}
-
-/// Expires one file system's backups. All of the last day stay, so a mishap cannot displace today's.
-pub(super) async fn expire(restic: &Restic, host: &str, keep: [u16; 5]) -> Result<(), Fault> {
-    let kinds = ["hourly", "daily", "weekly", "monthly", "yearly"]
-        .into_iter()
-        .zip(keep);
-    let counts = Vec::from_iter(kinds.map(|(kind, count)| format!("--keep-{kind}={count}")));
-    let complete = counts
-        .iter()
-        .map(String::as_str)
-        .chain(["--keep-within=1d"]);
-    // Without the tag, restic would retain a partial backup in place of a complete one.
-    for (tag, rules) in [
-        (COMPLETE, complete.collect()),
-        (PARTIAL, vec!["--keep-last=3"]),
-    ] {
-        let words = ["forget", "--host", host, "--group-by", "host", "--tag", tag];
-        restic.call(&[&words[..], &rules].concat(), STALL).await?;
-    }
-    Ok(())
 }

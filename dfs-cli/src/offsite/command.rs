@@ -1,7 +1,7 @@
 //! Dispatches `dfs offsite`.
 
-use super::{backups, key::Key, restic::Restic, restore::restore, setup};
-use crate::{args::Offsite, failure::Failure};
+use super::{backups, key::Key, restic::Restic, restore::restore, setup, upkeep};
+use crate::{args::Offsite, failure::Failure, text::print};
 use std::io::Write;
 
 /// Runs `dfs offsite`.
@@ -19,13 +19,13 @@ pub(crate) async fn run(args: &Offsite, out: &mut dyn Write) -> Result<(), Failu
             .await
         }
         Offsite::Check(args) => {
-            super::run::check(
-                &args.master,
-                &Restic::with(Key::chosen(None)?)?,
-                args.all,
-                out,
-            )
-            .await
+            let restic = Restic::with(Key::chosen(None)?)?;
+            match upkeep::check(&args.master, &restic, args.all).await {
+                Err(fault) if fault.kind == upkeep::DAMAGED => {
+                    Err(Failure::Needed(Failure::from(fault).to_string()))
+                }
+                verdict => print(out, verdict?),
+            }
         }
         Offsite::Restore(args) => restore(args, out).await,
         Offsite::Stop(master) => setup::stop(master, out).await,

@@ -1,5 +1,6 @@
 //! The key file: the repository, its password and the storage's variables, as a shell can read them.
 
+use super::key_text;
 use crate::{
     failure::{Failure, machine},
     place,
@@ -17,25 +18,26 @@ use std::{
 const REPOSITORY: &str = "RESTIC_REPOSITORY";
 const PASSWORD: &str = "RESTIC_PASSWORD";
 
-/// The beginnings of the variables with which restic reaches a storage.
-const STORAGES: [&str; 8] = [
-    "AWS_",
-    "AZURE_",
-    "B2_",
-    "GOOGLE_",
-    "OS_",
-    "RCLONE_CONFIG_",
-    "RESTIC_REST_",
-    "RESTIC_CACERT",
+/// The kinds of repository besides a folder, each with the beginning of its variables.
+const SCHEMES: [(&str, Option<&str>); 8] = [
+    ("s3", Some("AWS_")),
+    ("sftp", None),
+    ("rest", Some("RESTIC_REST_")),
+    ("b2", Some("B2_")),
+    ("azure", Some("AZURE_")),
+    ("gs", Some("GOOGLE_")),
+    ("swift", Some("OS_")),
+    ("rclone", Some("RCLONE_CONFIG_")),
 ];
 
-/// The kinds of repository besides a folder.
-const SCHEMES: [&str; 8] = ["s3", "sftp", "rest", "b2", "azure", "gs", "swift", "rclone"];
+const CERTIFICATE: &str = "RESTIC_CACERT";
+/// The variables that name a file. Another machine has it elsewhere, so the environment overrides them.
+const FILES: [&str; 2] = [CERTIFICATE, "GOOGLE_APPLICATION_CREDENTIALS"];
 
 const HEAD: &str = "\
 # The key to off-site backups of dfs. Store it away from those machines, and keep it secret.
 # To restore:   dfs offsite restore THIS-FILE DIRECTORY
-# Without dfs:  set -a; . ./THIS-FILE; restic restore latest:/files --tag complete --sparse --target DIRECTORY
+# Without dfs:  set -a; eval \"$(grep '^[A-Za-z]' THIS-FILE | tr -d '\\r')\"; restic restore latest:/files --tag complete --sparse --target DIRECTORY
 ";
 
 /// A file with more bytes is no key.
@@ -51,7 +53,11 @@ pub(super) fn is_restics(name: &str) -> bool {
 }
 
 fn is_storages(name: &str) -> bool {
-    STORAGES.iter().any(|start| name.starts_with(start))
+    name == CERTIFICATE
+        || SCHEMES
+            .iter()
+            .flat_map(|(_, start)| start)
+            .any(|start| name.starts_with(start))
 }
 
 /// The copy on a machine that makes backups.
@@ -70,12 +76,16 @@ impl Key {
         let mut all = BTreeMap::new();
         let repository = match scheme {
             Some("local") => return Key::generate(&repository["local:".len()..]),
-            Some(scheme) if SCHEMES.contains(&scheme) => {
+            Some(scheme) if SCHEMES.iter().any(|(known, _)| *known == scheme) => {
+                let start = SCHEMES
+                    .iter()
+                    .find_map(|(known, start)| start.filter(|_| *known == scheme));
                 let known = std::env::vars_os().filter_map(|(name, value)| {
                     name.into_string().ok().zip(value.into_string().ok())
                 });
                 all.extend(known.filter(|(name, value)| {
-                    is_storages(name) && !value.contains(char::is_control)
+                    start.is_some_and(|start| name.starts_with(start) || name == CERTIFICATE)
+                        && !value.contains(char::is_control)
                 }));
                 repository.to_owned()
             }
@@ -99,17 +109,52 @@ impl Key {
             (REPOSITORY.to_owned(), repository),
             (PASSWORD.to_owned(), password),
         ]);
-        Ok(Key(all))
+        Key(all).with_files()
+    }
+
+    /// Takes the paths of files from the environment, and checks that they exist.
+    fn with_files(mut self) -> Result<Key, Failure> {
+        for (name, value) in self
+            .0
+            .iter_mut()
+            .filter(|(name, _)| FILES.contains(&name.as_str()))
+        {
+            if let Some(path) =
+                std::env::var_os(name).and_then(|path| std::path::absolute(path).ok())
+            {
+                *value = path.display().to_string();
+            }
+            if let Some(path) = value
+                .split(',')
+                .find(|path| !path.is_empty() && !Path::new(path).exists())
+            {
+                let path = printable(path.as_bytes());
+                return Err(Failure::Declined(format!(
+                    "{path} does not exist; set {name} to its new path, in the environment or in the key file"
+                )));
+            }
+        }
+        Ok(self)
     }
 
     pub(super) fn load(path: &Path) -> Result<Key, Failure> {
         let declined = |why| Failure::Declined(format!("{}{why}", shell_word(path)));
-        if path.metadata().is_ok_and(|file| file.len() > BYTES_MAX) {
+        let unread = |error| {
+            declined(format!(
+                ": {error}; name the key file that `dfs offsite init` wrote, and use sudo if it is root's"
+            ))
+        };
+        let file =
+            nix::unistd::access(path, nix::unistd::AccessFlags::R_OK).map_err(io::Error::from);
+        let file = file.and_then(|()| path.metadata()).map_err(unread)?;
+        if file.is_dir() || file.len() > BYTES_MAX {
             return Err(declined(
                 " is no key; name the file that `dfs offsite init` wrote".to_owned(),
             ));
         }
-        Key::parse(&read_text(path)?).map_err(declined)
+        Key::parse(&read_text(path)?)
+            .map_err(declined)?
+            .with_files()
     }
 
     /// The key of this machine, unless a file is named.
@@ -125,25 +170,17 @@ impl Key {
     /// The error never quotes a line, which may hold a secret.
     fn parse(text: &str) -> Result<Key, String> {
         let mut all = BTreeMap::new();
-        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let pair = line.strip_prefix("export ").unwrap_or(line).split_once('=');
-            let pair = pair.and_then(|(name, value)| Some((name.trim(), shlex::split(value)?)));
-            match pair {
-                Some((name, mut words))
-                    if words.len() <= 1
-                        && (is_storages(name) || [REPOSITORY, PASSWORD].contains(&name)) =>
-                {
-                    all.insert(name.to_owned(), words.pop().unwrap_or_default());
-                }
-                _ => {
-                    return Err(format!(
-                        ":{number}: expected a line like RESTIC_PASSWORD='...'; use the file that `dfs offsite init` wrote"
-                    ));
-                }
-            }
+        let is_known = |name: &str| is_storages(name) || [REPOSITORY, PASSWORD].contains(&name);
+        let open = |line| {
+            format!(
+                ":{line}: a quote is not closed; use the whole file that `dfs offsite init` wrote"
+            )
+        };
+        for (name, lines) in key_text::assignments(text, is_known).map_err(open)? {
+            // A line break may have replaced a space, which only a path has.
+            let spaced = Some(lines.join(" "))
+                .filter(|path| path.starts_with('/') && Path::new(path).exists());
+            all.insert(name.to_owned(), spaced.unwrap_or_else(|| lines.concat()));
         }
         match [REPOSITORY, PASSWORD]
             .into_iter()
@@ -187,13 +224,16 @@ impl Key {
         printable(shown.as_bytes())
     }
 
+    /// The repository, if it is a folder.
+    pub(super) fn folder(&self) -> Option<&Path> {
+        Some(Path::new(&self.0[REPOSITORY])).filter(|folder| folder.is_absolute())
+    }
+
     /// Refuses a folder inside dfs, or on a disk that is not mounted.
     pub(super) fn check_place(&self) -> Result<(), Failure> {
-        let folder = Path::new(&self.0[REPOSITORY]);
-        match folder.is_absolute() {
-            true => place::refuse_mounted(folder).and_then(|()| place::refuse_bare(folder, None)),
-            false => Ok(()),
-        }
+        let check =
+            |folder| place::refuse_mounted(folder).and_then(|()| place::refuse_bare(folder, None));
+        self.folder().map_or(Ok(()), check)
     }
 }
 
@@ -218,6 +258,13 @@ mod tests {
             text.replace('\n', "\r\n"),
             text.replace('\n', "\r"),
             edited,
+            text.replace('\n', " "),
+            text.replace('\n', ""),
+            text.replace("/backups", "/back\nups").replace('\n', "\n> "),
+            text.replace("='", "=‘").replace('\'', "’"),
+            format!(
+                "Dear all,\n{text}# RESTIC_REPOSITORY='/old'\n# was RESTIC_PASSWORD=x\nPATH=/bin"
+            ),
         ];
         for bytes in variants.map(String::into_bytes).into_iter().chain([utf16]) {
             fs::write(folder.path().join("key"), &bytes).unwrap();
@@ -238,7 +285,15 @@ mod tests {
             "RESTIC_PASSWORD_COMMAND=secret",
         ] {
             let why = Key::parse(&format!("# a\n{line}")).err().unwrap();
-            assert!(why.starts_with(":2: ") && !why.contains("secret"), "{why}");
+            let expected = if line.contains('\'') {
+                ":2: "
+            } else {
+                " lacks "
+            };
+            assert!(
+                why.starts_with(expected) && !why.contains("secret"),
+                "{why}"
+            );
         }
         assert!(
             Key::parse("RESTIC_REPOSITORY=/a")

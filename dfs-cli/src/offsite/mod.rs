@@ -3,11 +3,15 @@
 mod backups;
 mod command;
 mod key;
+mod key_text;
+mod masters;
 mod private;
 mod restic;
 mod restore;
 mod run;
+mod save;
 mod settings;
 mod setup;
+mod upkeep;
 
 pub(crate) use command::run;

@@ -6,6 +6,7 @@ use dfs_host::{
     progress::{Progress, Unit},
     settings::paths,
 };
+use dfs_proto::service::OffsiteProgress;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::{Pid, geteuid},
@@ -18,7 +19,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{Instant, sleep, timeout_at},
 };
 
@@ -28,14 +29,24 @@ pub(super) const PROBE: Duration = Duration::from_secs(30);
 pub(super) const STALL: Duration = Duration::from_secs(1800);
 
 /// The first version with distinct exit codes and resumed restores.
-const VERSION_MIN: (u32, u32) = (0, 17);
+const VERSION_MIN: [u32; 3] = [0, 17, 1];
+/// Without this, a new device number rewrites every directory. restic rejects a feature that it lacks.
+const FEATURE: &str = "device-id-for-hardlinks";
+/// restic reports no progress while it uploads up to this many buffered bytes.
+const BUFFERED_BYTES: u64 = 256 << 20;
 /// The error lines and unreadable files that are retained.
 const ERRORS_MAX: usize = 5;
+/// The attempts of one run to delete a backup.
+const DELETIONS_MAX: usize = 3;
+
+/// Makes a command fail instead of waiting for a lock.
+pub(super) const AT_ONCE: &str = "--retry-lock=0s";
 
 /// Exit codes of restic.
+pub(super) const FAILED: i32 = 1;
 pub(super) const INCOMPLETE: i32 = 3;
 pub(super) const NO_REPOSITORY: i32 = 10;
-const LOCKED: i32 = 11;
+pub(super) const LOCKED: i32 = 11;
 const WRONG_PASSWORD: i32 = 12;
 
 /// A failed step of `dfs offsite`.
@@ -65,6 +76,12 @@ impl From<Fault> for Failure {
     }
 }
 
+impl From<Failure> for Fault {
+    fn from(failure: Failure) -> Fault {
+        Fault::new("a call to the masters has failed", failure)
+    }
+}
+
 /// The output of one call.
 #[derive(Debug, Default)]
 pub(super) struct Said {
@@ -74,6 +91,10 @@ pub(super) struct Said {
     errors: Vec<String>,
     /// The first files that it could not read, and their number.
     pub(super) unread: (Vec<String>, u64),
+    /// The id of a backup for each failed attempt to delete it.
+    undeleted: Vec<String>,
+    /// The devices that it could not create.
+    pub(super) devices: Vec<String>,
     pub(super) code: i32,
 }
 
@@ -85,6 +106,16 @@ impl Said {
             .filter_map(|line| serde_json::from_str(line).ok())
     }
 
+    /// Counts a failed deletion of a backup, and says whether to stop. restic would retry for 15 minutes.
+    fn ends_deletions(&mut self, line: &str) -> bool {
+        let rest = line.strip_prefix("Remove(<snapshot/");
+        let id = rest.and_then(|rest| rest.split_once(">) returned error, retrying"));
+        id.is_some_and(|(id, _)| {
+            self.undeleted.push(id.to_owned());
+            self.undeleted.iter().filter(|other| *other == id).count() == DELETIONS_MAX
+        })
+    }
+
     fn note_error(&mut self, line: &str) {
         let value: Value = serde_json::from_str(line).unwrap_or_default();
         let message = value["message"]
@@ -94,6 +125,9 @@ impl Said {
             .as_str()
             .filter(|_| value["message_type"] == "error")
         {
+            if message.is_some_and(|message| message.starts_with("mknod ")) {
+                self.devices.push(item.to_owned());
+            }
             self.unread.1 += 1;
             self.unread
                 .0
@@ -119,6 +153,12 @@ struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
+        self.interrupt();
+    }
+}
+
+impl Running {
+    fn interrupt(&mut self) {
         if let Ok(None) = self.0.try_wait() {
             let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGINT);
         }
@@ -135,24 +175,54 @@ fn forward(pipe: impl Read + Send + 'static, is_error: bool, lines: mpsc::Sender
 }
 
 /// restic with one repository.
-pub(super) struct Restic(pub(super) Key);
+pub(super) struct Restic {
+    pub(super) key: Key,
+    /// The limit of the upload in bytes per second, or 0.
+    pub(super) upload_max: u64,
+    pub(super) progress: watch::Sender<OffsiteProgress>,
+    has_feature: bool,
+}
+
+/// The output of a command that needs no repository.
+fn describe(command: &str) -> String {
+    let said = Command::new("restic")
+        .arg(command)
+        .env_remove("RESTIC_FEATURES")
+        .stdin(Stdio::null())
+        .output();
+    said.map(|said| String::from_utf8_lossy(&said.stdout).into_owned())
+        .unwrap_or_default()
+}
+
+/// A pattern of restic that matches only this path.
+pub(super) fn pattern_of(path: &Path) -> String {
+    let escape = |one| {
+        r"\*?["
+            .contains(one)
+            .then_some('\\')
+            .into_iter()
+            .chain([one])
+    };
+    path.to_string_lossy().chars().flat_map(escape).collect()
+}
 
 impl Restic {
     /// Checks the installed version.
     pub(super) fn with(key: Key) -> Result<Restic, Fault> {
-        let said = Command::new("restic")
-            .arg("version")
-            .stdin(Stdio::null())
-            .output();
-        let text = said
-            .map(|said| String::from_utf8_lossy(&said.stdout).into_owned())
-            .unwrap_or_default();
+        let text = describe("version");
         let word = text.split_whitespace().nth(1).unwrap_or("none");
-        let mut numbers = word.split('.').map_while(|number| number.parse().ok());
-        match numbers.next().zip(numbers.next()) >= Some(VERSION_MIN) {
-            true => Ok(Restic(key)),
+        let numbers = word
+            .split(['.', '-'])
+            .map_while(|number| number.parse::<u32>().ok());
+        match numbers.ge(VERSION_MIN) {
+            true => Ok(Restic {
+                key,
+                upload_max: 0,
+                progress: watch::Sender::default(),
+                has_feature: describe("features").contains(FEATURE),
+            }),
             false => Err(Fault::new(
-                "restic 0.17 or later is missing",
+                "restic 0.17.1 or later is missing",
                 format!(
                     "found {}. Debian 13 has it; otherwise put the program from https://restic.net into /usr/local/bin",
                     printable(word.as_bytes())
@@ -171,10 +241,13 @@ impl Restic {
         if geteuid().is_root() {
             command.env("RESTIC_CACHE_DIR", paths::rooted("/var/cache/dfs"));
         }
-        // A new device number would otherwise rewrite every directory.
-        command.env("RESTIC_FEATURES", "device-id-for-hardlinks");
+        command.env(
+            "RESTIC_FEATURES",
+            if self.has_feature { FEATURE } else { "" },
+        );
+        command.arg(format!("--limit-upload={}", self.upload_max.div_ceil(1024)));
         command
-            .envs(&self.0.0)
+            .envs(&self.key.0)
             .envs([("TZ", "UTC"), ("RESTIC_PROGRESS_FPS", "1")]);
         command
             .args([
@@ -200,6 +273,12 @@ impl Restic {
         folder: &Path,
         patience: Duration,
     ) -> Result<Said, Fault> {
+        let buffered = BUFFERED_BYTES
+            .checked_div(self.upload_max)
+            .filter(|_| patience >= STALL);
+        let patience = patience + Duration::from_secs(buffered.unwrap_or(0));
+        self.progress
+            .send_modify(|progress| words[0].clone_into(&mut progress.step));
         let cannot = |error| Fault::new("restic cannot be run", error);
         let mut child = Running(self.spawn(words, folder).map_err(cannot)?);
         let (sender, mut lines) = mpsc::channel(64);
@@ -220,7 +299,7 @@ impl Restic {
                 let _ = child.0.kill();
                 let detail = format!(
                     "{} is silent for {} s. Check its address, its bucket and the network{}",
-                    self.0.repository(),
+                    self.key.repository(),
                     patience.as_secs(),
                     said.errors()
                 );
@@ -230,9 +309,12 @@ impl Restic {
                 None => break,
                 Some((true, line)) => {
                     said.note_error(&line);
+                    if said.ends_deletions(&line) {
+                        child.interrupt();
+                    }
                     continue;
                 }
-                Some((false, line)) => observe(&line, &mut said, (words[0], &mut progress)),
+                Some((false, line)) => observe(&line, &mut said, (&self.progress, &mut progress)),
             };
             if std::mem::replace(&mut last, state) != last {
                 deadline = Instant::now() + patience;
@@ -257,7 +339,7 @@ impl Restic {
     }
 
     pub(super) fn require(&self, said: Said) -> Result<Said, Fault> {
-        let repository = self.0.repository();
+        let repository = self.key.repository();
         let (kind, detail) = match said.code {
             0 => return Ok(said),
             NO_REPOSITORY => (
@@ -320,7 +402,11 @@ impl Restic {
 }
 
 /// Takes a line of the standard output. Returns the part that changes only with progress.
-fn observe(line: &str, said: &mut Said, (verb, progress): (&str, &mut Option<Progress>)) -> String {
+fn observe(
+    line: &str,
+    said: &mut Said,
+    (shared, progress): (&watch::Sender<OffsiteProgress>, &mut Option<Progress>),
+) -> String {
     let is_status = line.starts_with(r#"{"message_type":"status""#);
     let Some(status) = is_status
         .then(|| serde_json::from_str::<Value>(line).ok())
@@ -340,8 +426,9 @@ fn observe(line: &str, said: &mut Said, (verb, progress): (&str, &mut Option<Pro
     };
     let bytes = sum(&["bytes_done", "bytes_restored", "bytes_skipped"]);
     progress
-        .get_or_insert_with(|| Progress::begin(verb, Unit::Bytes, None))
+        .get_or_insert_with(|| Progress::begin(&shared.borrow().step, Unit::Bytes, None))
         .at(bytes);
+    shared.send_modify(|shared| (shared.bytes, shared.files) = (bytes, sum(&["files_done"])));
     format!(
         "{bytes} {}",
         sum(&[

@@ -1,11 +1,10 @@
 //! `dfs offsite restore`: brings a backup into an empty directory, from the key alone.
 
 use super::{
-    backups::{self, Backup},
+    backups::{self, Backup, FILES, WITHOUT},
     key::Key,
     private::{self, Mount},
-    restic::{Restic, STALL},
-    run::FILES,
+    restic::{Fault, Restic, STALL, Said, pattern_of},
     settings::{self, Destination, Settings},
 };
 use crate::{
@@ -63,7 +62,11 @@ fn choose<'a>(
     all.retain(|one| until.as_ref().is_none_or(|until| one.at <= *until.end()));
     if let Some(own) = all
         .iter()
-        .find(|one| Some(&*one.id) == begun)
+        .find(|one| {
+            [&one.id, &one.original]
+                .iter()
+                .any(|id| Some(id.as_str()) == begun)
+        })
         .filter(|_| until.is_none())
     {
         return Ok(own);
@@ -149,19 +152,19 @@ pub(super) async fn restore(
         &all,
         found.as_ref().and_then(|found| found.lines().next()),
     )?;
-    let marker = format!("{}\n{}\n", backup.id, only.display());
+    // A change of tags gives the backup of an unfinished restore another id.
+    let is_retagged = found
+        .as_ref()
+        .is_some_and(|found| found.starts_with(&backup.original));
+    let id = if is_retagged {
+        &backup.original
+    } else {
+        &backup.id
+    };
+    let marker = format!("{id}\n{}\n", only.display());
     check_target(&target, found.as_deref(), &marker)?;
-    if !restic
-        .has(
-            &backup.id,
-            &Path::new("/")
-                .join(FILES)
-                .join(&only)
-                .components()
-                .collect::<PathBuf>(),
-        )
-        .await?
-    {
+    let wanted = PathBuf::from_iter(Path::new("/").join(FILES).join(&only).components());
+    if !restic.has(&backup.id, &wanted).await? {
         return decline(format!(
             "the backup of {} lacks /{}; write the path from the file system's root",
             local(backup.at),
@@ -216,16 +219,48 @@ async fn prepare(settings: &Settings, to: &Destination) -> Result<bool, Failure>
     }
 }
 
-/// A pattern of restic that matches only this path.
-fn pattern_of(path: &Path) -> String {
-    let escape = |one| {
-        r"\*?["
-            .contains(one)
-            .then_some('\\')
-            .into_iter()
-            .chain([one])
-    };
-    path.to_string_lossy().chars().flat_map(escape).collect()
+/// Runs restic's restore of `source` into a directory.
+async fn fetch(restic: &Restic, source: &str, to: &Path, filter: &[String]) -> Result<Said, Fault> {
+    let mut words = vec![
+        "restore",
+        "--no-lock",
+        "--sparse",
+        "--verify",
+        source,
+        "--target=.",
+    ];
+    words.extend(filter.iter().map(String::as_str));
+    // The verification reports no progress.
+    restic.attempt(&words, to, STALL * 48).await
+}
+
+/// Restores as an ordinary user. restic verifies nothing after an error, so a further pass omits the devices.
+async fn fetch_without_devices(
+    restic: &Restic,
+    backup: &Backup,
+    (target, only): (&Path, &Path),
+) -> Result<(), Fault> {
+    // restic takes no --include beside --exclude.
+    let (mut filter, mut above) = (Vec::new(), String::new());
+    for name in only {
+        filter.push(format!("--exclude={above}/*"));
+        above += &format!("/{}", pattern_of(name.as_ref()));
+        filter.push(format!("--exclude=!{above}"));
+    }
+    loop {
+        let said = fetch(restic, &format!("{}:/{FILES}", backup.id), target, &filter).await?;
+        let option = |path: &String| format!("--exclude={}", pattern_of(path.as_ref()));
+        let more = Vec::from_iter(
+            said.devices
+                .iter()
+                .map(option)
+                .filter(|one| !filter.contains(one)),
+        );
+        if more.is_empty() {
+            return restic.require(said).map(drop);
+        }
+        filter.extend(more);
+    }
 }
 
 async fn copy(
@@ -237,34 +272,11 @@ async fn copy(
     let target = target
         .canonicalize()
         .map_err(machine("find the directory"))?;
-    let escaped = pattern_of(only);
-    let call = async |source: &str, to: &Path, pattern: String| {
-        let words = [
-            "restore",
-            "--no-lock",
-            "--sparse",
-            "--verify",
-            source,
-            "--target",
-            ".",
-            "--include",
-            &pattern,
-        ];
-        let words = &words[..words.len() - if args.only.is_some() { 0 } else { 2 }];
-        // The verification reports no progress.
-        Ok::<_, Failure>(
-            restic
-                .require(restic.attempt(words, to, STALL * 48).await?)
-                .map(drop)?,
-        )
-    };
+    for path in backup.paths(WITHOUT) {
+        eprintln!("dfs: this backup leaves out {}", printable(path.as_bytes()));
+    }
     if !geteuid().is_root() {
-        call(
-            &format!("{}:/{FILES}", backup.id),
-            &target,
-            format!("/{escaped}"),
-        )
-        .await?;
+        fetch_without_devices(restic, backup, (&target, only)).await?;
         eprintln!("dfs: without root, owners, devices, quotas and policies are not restored");
         return sync(&target).and_then(|()| finish(&target));
     }
@@ -284,7 +296,11 @@ async fn copy(
         eprintln!("dfs: without an administrator's identity, quotas and policies are not restored");
         to = None;
     }
-    call(&backup.id, &staged, format!("/{FILES}/{escaped}")).await?;
+    let filter = args
+        .only
+        .as_ref()
+        .map(|_| format!("--include=/{FILES}/{}", pattern_of(only)));
+    restic.require(fetch(restic, &backup.id, &staged, filter.as_slice()).await?)?;
     sync(&seen)?;
     if let Some(mut to) = to {
         // The link may not have lasted.

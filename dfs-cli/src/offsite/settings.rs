@@ -122,6 +122,15 @@ impl Settings {
         self.without_snapshots.retain(is_wanted);
     }
 
+    /// Drops the settings in and below these absolute paths.
+    pub(super) fn leave_out(&mut self, excluded: &[String]) {
+        self.retain(|path| {
+            !excluded
+                .iter()
+                .any(|one| Path::new("/").join(path.relative()).starts_with(one))
+        });
+    }
+
     /// Drops the settings outside a path.
     pub(super) fn limit_to(&mut self, only: &Path) {
         self.retain(|path| path.relative().starts_with(only));

@@ -2,20 +2,22 @@
 
 use super::{
     key::{self, Key},
+    masters::{change, details, state},
     private,
     restic::{NO_REPOSITORY, PROBE, Restic},
-    run::{change, mount_all, state},
+    save::mount_all,
 };
 use crate::{
     admin::Admin,
     args,
     failure::{Failure, machine},
     launch::Timer,
-    place,
-    text::{print, shell_word, span},
+    place::{self, Place},
+    text::{print, printable, shell_word, span},
 };
-use dfs_proto::service::{Offsite, OffsiteChange, OffsitePlan};
-use std::{fs, io::Write, path::Path, time::Duration};
+use dfs_host::settings::show_bytes;
+use dfs_proto::service::{Offsite, OffsiteChange, OffsiteOptions, OffsitePlan};
+use std::{fs, io::Write, os::unix::ffi::OsStringExt, path::Path, time::Duration};
 
 const TIMER: Timer = Timer {
     name: "dfs-offsite",
@@ -26,6 +28,81 @@ const EVERY: Duration = Duration::from_secs(86_400);
 const KEEP: [u16; 5] = [0, 7, 4, 12, 0];
 /// The timer asks at this interval whether a backup is due.
 const ASKING: Duration = Duration::from_secs(900);
+
+/// The most excluded paths. Each backup's tags list them.
+const EXCLUDED_MAX: usize = 64;
+
+/// The path from the root for a path on a mount, or for one from the root.
+async fn excluded(master: &args::Master, path: &Path) -> Result<String, Failure> {
+    let admin = Admin::of(master).await?;
+    let mut place = place::place(master, path).unwrap_or_else(|_| Place {
+        masters: admin.masters.clone(),
+        path: Path::new("/").join(path).into_os_string().into_vec(),
+        mounted: None,
+    });
+    admin.resolve(&mut place, true).await?;
+    let text = String::from_utf8(place.path).unwrap_or_default();
+    let names = Vec::from_iter(text.split('/').filter(|name| !["", "."].contains(name)));
+    match names.is_empty() || names.contains(&"..") {
+        true => Err(Failure::Declined(format!(
+            "{} cannot be excluded; name a path below the root, in UTF-8 and without `..`",
+            shell_word(path)
+        ))),
+        false => Ok(format!("/{}", names.join("/"))),
+    }
+}
+
+/// The cluster's options with the changes in `args`; `None` if its masters store none.
+async fn options(args: &args::OffsiteSchedule) -> Result<Option<OffsiteOptions>, Failure> {
+    let stored = details(&args.master).await?.map(|details| details.options);
+    let mut options = stored.clone().unwrap_or_default();
+    if args.exclude.len() > EXCLUDED_MAX {
+        return Err(Failure::Declined(format!(
+            "at most {EXCLUDED_MAX} paths can be excluded; name a common parent"
+        )));
+    }
+    options
+        .excluded
+        .retain(|_| args.exclude.is_empty() && !args.no_exclude);
+    for path in &args.exclude {
+        options.excluded.push(excluded(&args.master, path).await?);
+    }
+    options.upload_max = args.limit_upload.unwrap_or(options.upload_max);
+    options.is_append_only = args.append_only || options.is_append_only && !args.no_append_only;
+    if stored.is_none() && options != OffsiteOptions::default() {
+        let why = "a master is silent or runs an earlier release; upgrade all masters first";
+        return Err(Failure::Declined(why.to_owned()));
+    }
+    Ok(stored.and(Some(options)))
+}
+
+/// Stores the options, and prints those that are set.
+async fn store(
+    master: &args::Master,
+    options: OffsiteOptions,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    change(master, OffsiteChange::Options(options.clone())).await?;
+    for path in &options.excluded {
+        print(
+            out,
+            format!("backups leave out {}", printable(path.as_bytes())),
+        )?;
+    }
+    if options.upload_max > 0 {
+        print(
+            out,
+            format!(
+                "backups upload at most {}/s",
+                show_bytes(options.upload_max)
+            ),
+        )?;
+    }
+    match options.is_append_only {
+        true => print(out, "the storage is append-only, so dfs expires no backup"),
+        false => Ok(()),
+    }
+}
 
 /// Checks all that this machine needs. Returns the cluster's state.
 async fn check_machine(
@@ -57,12 +134,13 @@ pub(super) async fn init(args: &args::OffsiteInit, out: &mut dyn Write) -> Resul
             "{shown} exists or is reserved. Name a new file, or use that key with `sudo dfs offsite join {shown}`"
         )));
     }
-    if check_machine(&args.schedule, &restic.0).await?.is_some() {
+    if check_machine(&args.schedule, &restic.key).await?.is_some() {
         let why = "off-site backups are set up already. Add this machine with `sudo dfs offsite join KEY`, or first run `sudo dfs offsite stop`";
         return Err(Failure::Declined(why.to_owned()));
     }
+    let options = options(&args.schedule).await?;
     restic
-        .0
+        .key
         .create(&path)
         .map_err(machine(format!("write {shown}")))?;
     if let Err(mut fault) = restic.call(&["init"], PROBE).await {
@@ -76,13 +154,13 @@ pub(super) async fn init(args: &args::OffsiteInit, out: &mut dyn Write) -> Resul
             if code.is_some_and(|code| code > NO_REPOSITORY) {
                 fault.detail = format!(
                     "{} is a repository already. Name an empty place, or use its key with `sudo dfs offsite join KEY`",
-                    restic.0.repository()
+                    restic.key.repository()
                 );
             }
             return Err(fault.into());
         }
     }
-    schedule(&args.schedule, &restic, None, out).await?;
+    schedule(&args.schedule, &restic, (None, options), out).await?;
     print(
         out,
         format!("store {shown} away from these machines: no backup can be read without it"),
@@ -91,15 +169,16 @@ pub(super) async fn init(args: &args::OffsiteInit, out: &mut dyn Write) -> Resul
 
 pub(super) async fn join(args: &args::OffsiteJoin, out: &mut dyn Write) -> Result<(), Failure> {
     let restic = Restic::with(Key::load(&args.key)?)?;
-    let state = check_machine(&args.schedule, &restic.0).await?;
-    schedule(&args.schedule, &restic, state, out).await
+    let state = check_machine(&args.schedule, &restic.key).await?;
+    let options = options(&args.schedule).await?;
+    schedule(&args.schedule, &restic, (state, options), out).await
 }
 
 /// Sets the schedule, and installs the key and the timer.
 async fn schedule(
     args: &args::OffsiteSchedule,
     restic: &Restic,
-    state: Option<Offsite>,
+    (state, options): (Option<Offsite>, Option<OffsiteOptions>),
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let (repository, earlier) = (restic.id().await?, state.as_ref().map(|state| &state.plan));
@@ -121,7 +200,10 @@ async fn schedule(
         })),
     )
     .await?;
-    install(&restic.0, &key::installed())
+    if let Some(options) = options {
+        store(&args.master, options, out).await?;
+    }
+    install(&restic.key, &key::installed())
         .map_err(machine(format!("write {}", key::installed().display())))?;
     let kinds = keep
         .into_iter()

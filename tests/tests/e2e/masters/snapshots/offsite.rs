@@ -5,7 +5,7 @@ use super::{
         kill, one_master, three_lines,
         upkeep::{await_kind, obey, printed, recipe, until_ended},
     },
-    EVERYTHING, manifest,
+    AS, EVERYTHING, manifest,
 };
 use dfs_host::report::kind;
 use dfs_tests::{
@@ -14,7 +14,10 @@ use dfs_tests::{
 };
 use std::os::unix::process::ExitStatusExt;
 
-const INIT: &str = "dfs offsite init $PWD/../repository --key ../key --no-timer";
+pub(super) const INIT: &str = "dfs offsite init $PWD/../repository --key ../key --no-timer";
+
+/// Copies the programs to a folder that a user may enter.
+const OWN_TOOLS: &str = "mkdir bin; cp $(command -v dfs restic) bin; PATH=$PWD/bin:$PATH";
 
 /// Kills all processes of a machine.
 fn destroy(machine: &Machine) {
@@ -122,6 +125,8 @@ mod waiting_as_root {
               diff -r mnt/dfs/all/deep DIRECTORY/all/deep
               (printf '\\357\\273\\277'; sed 's/$/\\r/' ../key) > saved; dfs offsite restore saved one --only '/all/deep/er/7'
               test $(find one -type f) = one/all/deep/er/7");
+        b.ok(&format!("{OWN_TOOLS}; {AS}; install -d -o 11 home; chmod -R a+rX ../repository saved
+              HOME=$PWD/home as 11 dfs offsite restore saved home/back --only all; cmp {{mnt/dfs,home/back}}/all/large; test ! -e home/back/all/null"));
         b.fails("dfs offsite restore saved two --only typo", "lacks /typo");
         b.fails(
             "dfs offsite restore saved two --at 2001-01-01",
@@ -198,6 +203,7 @@ mod waiting_as_root {
             .to_string();
         assert!(alarm.contains("on a") && !alarm.contains("lost"), "{alarm}");
         a.ok("dfs offsite list | grep 'partial, lacks /one/lost'; dfs offsite restore ../key part --partial; cmp part/safe mnt/dfs/safe; rm mnt/dfs/one/lost");
+        a.ok("test -z \"$(dfs offsite run --if-due 2>&1)\"");
         obey(&a, kind::OFFSITE_FAILED, "offsite run");
         a.ok("pack=$(find ../repository/data -type f | head -n 1); cp $pack pack; echo $pack > name; echo rot | dd of=$pack conv=notrunc");
         a.fails("dfs offsite check --all", "is damaged");
