@@ -1,9 +1,11 @@
 //! Tests named snapshots, `.snapshot`, `mount --at`, `dfs diff`, `dfs clone` and `dfs offsite` on machines.
 
 mod clones;
+mod guides;
 mod named;
 mod offsite;
 mod reading;
+mod repository;
 
 use dfs_tests::cluster::Machine;
 

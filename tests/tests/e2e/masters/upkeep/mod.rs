@@ -14,7 +14,7 @@ const WRITE: &str = "seq 100000 > mnt/dfs/numbers; sync mnt/dfs/numbers";
 const READ: &str = "seq 100000 | cmp - mnt/dfs/numbers";
 const HEALTHY: &str = "dfs status --check";
 
-fn source(path: &str) -> String {
+pub(super) fn source(path: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).expect(path)
 }
 

@@ -1,0 +1,166 @@
+//! Off-site backups beside forgets, readers, a full disk, and a storage that refuses deletions.
+
+use super::{
+    super::{kill, leader, one_master, start, three_lines, until_whole, upkeep::await_kind},
+    manifest,
+    offsite::INIT,
+};
+use dfs_host::report::kind;
+use dfs_tests::{
+    cluster::{Machine, Machines},
+    shell,
+};
+
+/// Gives plain restic the key.
+const PLAIN: &str = "set -a; . ../key; RESTIC_CACHE_DIR=$PWD/cache";
+
+/// Starts a run whose restic waits before its backup, until the file `held` is removed.
+fn held_run(machine: &Machine) -> shell::Running {
+    let running = machine.start(
+        r#"mkdir -p slow; echo $$ > pid; cat > slow/restic << END
+#!/bin/sh
+case "\$*" in *--no-scan*) touch $PWD/held; while test -e $PWD/held; do sleep 0.1; done; esac
+exec $(command -v restic) "\$@"
+END
+        chmod +x slow/restic; PATH=$PWD/slow:$PATH exec dfs offsite run"#,
+    );
+    machine.until("test -e held");
+    running
+}
+
+fn states(machine: &Machine) -> String {
+    machine.ok("dfs offsite list | grep -oE 'complete|partial' | xargs echo -n")
+}
+
+mod waiting_as_root {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_complete_beside_a_forget_and_a_reader_and_obeys_its_options() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        a.ok("cd mnt/dfs; mkdir -p home/photos 'tmp[1]' tmp1; seq 99999 | tee home/{text,photos/1} > /dev/null; dfs quota set tmp?1? --bytes 1GiB");
+        a.fails(&format!("{INIT} --exclude typo"), "/typo");
+        a.ok(&format!(
+            "{INIT} --every 1s --exclude mnt/dfs/tmp?1?/ --limit-upload 1MiB/s"
+        ));
+        let (before, run) = (manifest(&a, "mnt/dfs/home"), held_run(&a));
+        a.fails(
+            "cd mnt/dfs; sed -i 1d home/text; mv home/{photos,pictures}; dfs forget home",
+            "running backup",
+        );
+        a.until(
+            "dfs status | grep 'running on a .* so far'; pgrep -P $(< pid) -f limit-upload=1024",
+        );
+        await_kind(&a, kind::OFFSITE_LATE, false);
+        let reader = a.start(&format!("{PLAIN}; mkfifo input; restic backup --time '2001-01-01 00:00:00' --stdin-from-command cat input"));
+        a.until("ls ../repository/locks | grep .");
+        a.ok("rm held");
+        run.end(shell::PATIENCE).assert_success();
+        a.ok("dfs offsite list | grep -F 'complete, without /tmp[1]'; dfs offsite restore ../key mnt/dfs/back; test \"$(ls mnt/dfs/back | xargs)\" = 'home tmp1'");
+        assert_eq!(manifest(&a, "mnt/dfs/back/home"), before);
+        a.fails("dfs offsite check", "is locked");
+        a.ok("echo > input; dfs forget mnt/dfs/home");
+        reader.end(shell::PATIENCE).assert_success();
+        a.ok(&format!("dfs offsite run; {PLAIN}; restic snapshots --tag complete | grep '^2 snapshots'; test $(ls ../repository/snapshots | wc -l) = 3"));
+    }
+
+    #[test]
+    fn a_full_repository_recovers_and_refused_deletions_are_an_alarm() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        a.ok(&format!(
+            "mkdir ../repository; mount -t tmpfs -o size=12M usb ../repository; {INIT} --keep 2d; {PLAIN}
+             head -c 6M /dev/urandom > old; head -c 3M /dev/urandom > mnt/dfs/work; dfs offsite run"
+        ));
+        let host = a.json("offsite list")[0]["filesystem"].to_string();
+        let old = |tag, year, file| {
+            a.ok(&format!("{PLAIN}; restic backup --host dfs-{host} --tag {tag} --time '{year}-01-01 00:00:00' {file}"))
+        };
+        old("complete", 2001, "old");
+        old("complete", 2002, "../key");
+        old("partial", 2003, "../key");
+        a.ok("cat /dev/zero > ../repository/other || head -c 3M /dev/urandom > mnt/dfs/more");
+        a.fails("dfs offsite run", "storage is full");
+        a.fails("dfs offsite check", "restic has failed");
+        a.ok("dfs offsite run");
+        assert_eq!(states(&a), "complete partial complete complete");
+        await_kind(&a, kind::OFFSITE_DAMAGED, false);
+
+        old("partial", 2004, "../key");
+        let guarded = |script| {
+            format!(
+                "unshare --mount sh -ec 'for one in ../repository/snapshots/*; do mount --bind -o ro $one $one; done; {script}'"
+            )
+        };
+        a.fails(&guarded("dfs offsite run"), "--append-only");
+        await_kind(&a, kind::OFFSITE_FAILED, true);
+        a.ok(&guarded(
+            "dfs offsite join ../key --no-timer --append-only; dfs offsite run",
+        ));
+        await_kind(&a, kind::OFFSITE_FAILED, false);
+        a.ok("umount ../repository");
+    }
+
+    #[test]
+    #[ignore = "takes ten minutes"]
+    fn each_complete_backup_of_thirty_restores_its_snapshot() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        a.ok(&format!("mkdir ../repository mnt/dfs/home; mount -t tmpfs -o size=200M usb ../repository; {INIT}"));
+        let (mut copies, mut known) = (Vec::new(), 0);
+        for round in 0..30 {
+            b.ok(&format!("cd mnt/dfs/home; mkdir {round}; for n in 1 5 90 999; do head -c ${{n}}K /dev/urandom > {round}/$n; done"));
+            let (copy, run) = (manifest(&b, "mnt/dfs/home"), held_run(&a));
+            let work = c.start(&format!(
+                "cd mnt/dfs/home; rm {round}/90; mv {round} a{round}
+                 until test -e $DFS_ROOT/stop{round}; do mv {{a,b}}{round}; date >> b{round}/5; dfs forget . || true; mv {{b,a}}{round}; done"
+            ));
+            a.ok(if round % 6 == 4 {
+                "cat /dev/zero > ../repository/other || rm held"
+            } else {
+                "rm held"
+            });
+            let leading = [&a, &b, &c][usize::from(leader(&a).as_bytes()[0] - b'a')];
+            match round % 6 {
+                1 => [kill, start]
+                    .iter()
+                    .for_each(|step| step(leading, "master")),
+                2 => [kill, start].iter().for_each(|step| step(&b, "minion")),
+                3 => drop(a.ok(["kill -9 $(< pid)", "pkill -9 -P $(< pid)"][round / 6 % 2])),
+                _ => {}
+            }
+            let ended = run.end(shell::PATIENCE);
+            assert!(
+                ended.status.success() || matches!(round % 6, 3 | 4),
+                "{ended:?}"
+            );
+            c.ok(&format!("touch stop{round}; rm -f ../repository/other"));
+            work.end(shell::PATIENCE).assert_success();
+            let listed = a.json("offsite list");
+            let complete = Vec::from_iter(
+                listed
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .filter(|one| one["state"] == "complete"),
+            );
+            assert!(complete.len() > known || !ended.status.success());
+            copies.extend(
+                complete[known..]
+                    .iter()
+                    .map(|one| (one["at_unix_s"].clone(), copy.clone())),
+            );
+            known = complete.len();
+            until_whole(&a);
+        }
+        for (at, copy) in copies {
+            a.ok(&format!(
+                "rm -rf back; dfs offsite restore ../key back --at \"$(date -d @{at} '+%F %T')\""
+            ));
+            assert_eq!(manifest(&a, "back/home"), copy);
+        }
+        println!("{known} of 30 backups are complete");
+        a.ok("dfs offsite check --all; umount ../repository");
+    }
+}
