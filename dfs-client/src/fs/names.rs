@@ -13,7 +13,7 @@ use crate::{
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
-    change::{Change, Changed, Remover},
+    change::{Change, Changed, Remover, RemoverKind},
     error::FsError,
     id::InodeId,
     name::Name,
@@ -194,6 +194,17 @@ impl Dfs {
         name: &Name,
         remover: Option<Remover>,
     ) -> Result<Attr, Error> {
+        // The trash needs the buffered writes of an open file. Their failure concerns only the writer.
+        if remover
+            .as_ref()
+            .is_some_and(|one| one.kind != RemoverKind::Writer)
+            && let Some(file) = self
+                .last_named(parent, name)
+                .and_then(|inode| self.table.get(inode))
+            && !self.defer_flush(file.inode).await?
+        {
+            drop(file.flush().await);
+        }
         let change = Change::removal(parent, name.clone(), false, remover);
         if let Some(database) = journals::database_of(name) {
             match self.lookup(parent, &database).await {

@@ -18,6 +18,9 @@ use std::{
 /// The snapshot number that stands for the present.
 pub(super) const NOW: u32 = u32::MAX;
 
+/// The endings of the files that SQLite keeps beside a database.
+pub(super) const LOGS: [&[u8]; 3] = [b"-wal", b"-shm", b"-journal"];
+
 /// An entry that a snapshot has, and that has ended since.
 #[derive(Clone, Debug)]
 pub(super) struct Removal {

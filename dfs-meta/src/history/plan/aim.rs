@@ -5,7 +5,7 @@ use crate::{
     history::{
         pins, query,
         sight::{self, Sight},
-        tree::{self, NOW, Removal},
+        tree::{self, LOGS, NOW, Removal},
     },
     tables::{
         damage::Damage,
@@ -37,9 +37,6 @@ pub(super) const SEARCH_SECONDS: i64 = 3600;
 pub(super) const ONLY_REPLACED: Cause = Cause::During(1, 0);
 /// The tool that both removes and replaces files.
 pub(super) const RSYNC: &str = "rsync";
-
-/// The endings of the files that SQLite keeps beside a database.
-pub(super) const LOGS: [&[u8]; 3] = [b"-wal", b"-shm", b"-journal"];
 
 /// The aim, and the program whose removals it takes back.
 type Aimed = Result<(Aim, Option<String>), UndoRefusal>;

@@ -4,6 +4,7 @@
 //! A repeated plan recognizes the names that have returned, which lets any leader continue an undo.
 
 mod aim;
+mod home;
 mod names;
 mod walk;
 

@@ -1,7 +1,8 @@
 //! Lists the names that an undo restores, each directory before its entries, and notes those left out.
 
 use super::{
-    aim::{LOGS, ONLY_REPLACED, RSYNC, SEARCH_SECONDS, is_caused},
+    aim::{ONLY_REPLACED, RSYNC, SEARCH_SECONDS, is_caused},
+    home::{Home, has_newer_log, present},
     walk::{Names, Visit, Walk},
 };
 use crate::{
@@ -9,7 +10,8 @@ use crate::{
         pins,
         restore::{Restore, Source},
         sight::{self, Sight},
-        tree::{self, NOW, Removal},
+        trash,
+        tree::{self, LOGS, NOW, Removal},
     },
     tables::{
         damage::Damage,
@@ -40,18 +42,6 @@ const PATH_BYTES_MAX: usize = 4096;
 /// The most files whose further names are awaited. Later ones return as separate files.
 const LINKS_MAX: usize = 1 << 20;
 
-/// The directory that receives the names of a directory of the past.
-#[derive(Clone, Copy, Debug)]
-struct Home {
-    directory: InodeId,
-    /// Whether this plan creates it.
-    is_new: bool,
-    quota: Option<InodeId>,
-    mtime: Option<Timestamp>,
-    /// The directory that has the old one's path now.
-    heir: Option<InodeId>,
-}
-
 /// An entry of a snapshot that is to return.
 struct Wanted<'a> {
     /// Its directory and name in the snapshot.
@@ -72,6 +62,8 @@ pub struct Plan {
     has_begun: bool,
     /// The command that is taken back, and the oldest snapshot from which its removals return.
     command: Option<(Cause, u32)>,
+    /// The directories in which the trash has refused that command a file.
+    incomplete: Vec<InodeId>,
     /// Whether copies of an earlier attempt are completed.
     completes: bool,
     /// The copy of each file with several names, and the number of names that may follow.
@@ -116,6 +108,13 @@ impl Plan {
             command: match job.aim {
                 Aim::Removals { cause, snapshot } => Some((cause, snapshot)),
                 Aim::Name { .. } | Aim::Since | Aim::Nothing => None,
+            },
+            incomplete: match job.aim {
+                Aim::Removals {
+                    cause: Cause::Command(command),
+                    ..
+                } => trash::lacks_in(read, command)?,
+                _ => Vec::new(),
             },
             completes: completes || matches!(request.scope, UndoScope::Since(_)),
             links: BTreeMap::new(),
@@ -190,11 +189,22 @@ impl Plan {
                 )
             }
             (Names::In(_), None, Some(inode)) => {
-                self.walk.enter_present(read, &self.sight, inode, None)?;
+                self.enter_present(read, inode)?;
                 Ok(None)
             }
             (Names::In(_), None, None) => Ok(None),
         }
+    }
+
+    /// Enters a present directory, and reports it if the trash has refused the command a file there.
+    fn enter_present(&mut self, read: &impl Rows, inode: InodeId) -> Result<(), Damage> {
+        if self.incomplete.contains(&inode) {
+            let path = self.walk.path(false);
+            note(&mut self.notes.missing, || {
+                if path.is_empty() { ".".into() } else { path }
+            });
+        }
+        self.walk.enter_present(read, &self.sight, inode, None)
     }
 
     fn begin(&mut self, read: &impl Rows) -> Result<Option<Restore>, Damage> {
@@ -209,13 +219,18 @@ impl Plan {
             Some(old),
         ) = (self.job.aim, &request.subject.name)
         else {
-            self.walk.enter_present(read, &self.sight, top, None)?;
+            self.enter_present(read, top)?;
             return Ok(None);
         };
         let history = &self.sight.history;
         let ends = tree::removals(read, (history, snapshot), directory, old)?;
         let remover = ends.first().and_then(Removal::remover);
         self.command = remover.map(|remover| (Cause::Command(remover.command), 0));
+        if let Some(remover) = remover.filter(|_| !self.is_copy())
+            && trash::lacks_at(read, remover, (directory, old))?
+        {
+            note(&mut self.notes.missing, || self.walk.path(false));
+        }
         let mut home = present(read, top, None)?;
         let clone = pins::row(read)?.clone_of(request.token);
         home.heir = clone.map(|clone| clone.from).or(home.heir);
@@ -545,49 +560,4 @@ impl Plan {
             self.notes.returning.paths.push(path);
         }
     }
-}
-
-/// Whether a name has a log beside it now that differs from the one in `directory` of a snapshot.
-fn has_newer_log(
-    past: &Past<'_, impl Rows>,
-    home: Home,
-    directory: InodeId,
-    name: &Name,
-) -> Result<bool, Damage> {
-    let logs = LOGS.iter().filter(|_| !home.is_new);
-    for log in logs.filter_map(|end| Name::new(&[name.as_bytes(), end].concat()[..]).ok()) {
-        if let Some((_, now)) = tree::present(past.read, home.directory, &log)? {
-            let entry = past.row::<DirentRow>((directory, &log))?;
-            let old = entry
-                .map(|entry| tree::linked(past, entry.inode))
-                .transpose()?
-                .flatten();
-            if old.is_none_or(|old| !tree::is_back(&now, &old) || old.mtime != now.mtime) {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
-}
-
-/// A present directory as a target. It gets its mtime of `snapshot` back if the undo makes it whole.
-fn present(read: &impl Rows, directory: InodeId, snapshot: Option<u32>) -> Result<Home, Damage> {
-    let row = read.row::<InodeRow>(directory)?;
-    let old = snapshot.map(|snapshot| tree::linked(&Past { read, snapshot }, directory));
-    // Earlier steps of this undo add entries, but restore the mtime.
-    let has_not_gained = |old: &InodeRow| {
-        row.as_ref()
-            .is_some_and(|row| row.next_cookie == old.next_cookie || row.mtime == old.mtime)
-    };
-    Ok(Home {
-        directory,
-        is_new: false,
-        quota: row.as_ref().and_then(|row| row.quota),
-        mtime: old
-            .transpose()?
-            .flatten()
-            .filter(has_not_gained)
-            .map(|old| old.mtime),
-        heir: Some(directory),
-    })
 }

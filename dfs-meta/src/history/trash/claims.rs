@@ -1,7 +1,7 @@
 //! Makes a removal claim a snapshot. The applier does this, so a deferred removal needs no round trip.
 //!
 //! A process claims one before its first removal, because a tree must return from one instant. It claims
-//! another if a file arrives later that another mount had written before.
+//! another for a file that this one lacks.
 
 use super::shares::{self, CLAIMS_MAX};
 use crate::{
@@ -33,9 +33,8 @@ pub fn row(read: &impl Rows) -> Result<TrashRow, Damage> {
 
 /// Opens or closes the trash. Closing empties it.
 pub(in crate::history) fn set_open(txn: &mut Txn<'_>, is_open: bool) -> Result<(), Damage> {
-    let mut claims = row(txn)?.claims;
-    claims.retain(|_| is_open);
-    txn.put((), &TrashRow { is_open, claims });
+    let kept = Some(row(txn)?).filter(|_| is_open).unwrap_or_default();
+    txn.put((), &TrashRow { is_open, ..kept });
     Ok(())
 }
 
@@ -54,13 +53,19 @@ pub(in crate::history) fn retained(
     Ok(claims.map(|claim| claim.snapshot).filter(stays).collect())
 }
 
-/// Stops charging the claims on a snapshot from which an undo restores.
+/// Renews the rate of the origins that have claimed the snapshot of an undo. Builds undo nothing.
 pub(in crate::history) fn refund(txn: &mut Txn<'_>, snapshot: u32) -> Result<(), Damage> {
     if let Some(mut trash) = txn.row::<TrashRow>(())? {
-        let claims = trash.claims.iter_mut();
-        claims
-            .filter(|claim| claim.snapshot == snapshot)
-            .for_each(|claim| claim.charged = None);
+        let used = trash
+            .claims
+            .iter()
+            .filter(|claim| claim.snapshot == snapshot);
+        let origins = Vec::from_iter(used.map(|claim| claim.origin));
+        let claims = trash
+            .claims
+            .iter_mut()
+            .filter(|claim| origins.contains(&claim.origin));
+        claims.for_each(|claim| claim.charged = None);
         txn.put((), &trash);
     }
     Ok(())
@@ -90,6 +95,49 @@ fn has(
             inode,
         )?
         .is_some_and(|old| state(&old) == state(row)))
+}
+
+/// Whether a process's `own` claim serves for a further entry.
+fn serves(
+    txn: &Txn<'_>,
+    own: &Claim,
+    entry: (InodeId, &Name),
+    found: (InodeId, &InodeRow),
+) -> Result<bool, Damage> {
+    // A database that is being written must return from the same instant as its log.
+    let is_log = tree::LOGS
+        .iter()
+        .any(|end| entry.1.as_bytes().ends_with(end));
+    let is_old = txn.since::<DirentRow>(entry)? <= own.snapshot;
+    Ok(found.1.mtime >= own.began && (is_old || is_log)
+        || has(txn, Some(own.snapshot), entry, found)?)
+}
+
+fn digest(name: &Name) -> u16 {
+    let add = |sum: u16, byte: &u8| sum.wrapping_mul(31).wrapping_add((*byte).into());
+    name.as_bytes().iter().fold(0, add)
+}
+
+/// Whether the rate has cost the undo of a name a file of its `remover`, or a later file of that name.
+pub(in crate::history) fn lacks_at(
+    read: &impl Rows,
+    remover: &Remover,
+    (parent, name): (InodeId, &Name),
+) -> Result<bool, Damage> {
+    let is_later = |one: &Claim| one.entry == (parent, digest(name)) && one.began > remover.began;
+    Ok(row(read)?
+        .refused
+        .iter()
+        .any(|one| one.is_of(remover) || is_later(one)))
+}
+
+/// The directories in which the rate has cost a command a file.
+pub(in crate::history) fn lacks_in(read: &impl Rows, command: u64) -> Result<Vec<InodeId>, Damage> {
+    let refused = row(read)?.refused.into_iter();
+    Ok(refused
+        .filter(|one| one.command == command)
+        .map(|one| one.entry.0)
+        .collect())
 }
 
 /// Claims a snapshot with an entry that is about to be removed, if its remover has rate left.
@@ -123,35 +171,30 @@ pub fn before_removal(
     let is_needed = !has(txn, lasting, entry, (inode, &row))?;
     match trash.claims.iter_mut().rfind(|one| one.is_of(remover)) {
         Some(_) if !is_needed => return Ok(()),
-        // A file that is being written returns from the same instant as its neighbours.
-        Some(own)
-            if row.mtime >= remover.began
-                || has(txn, Some(own.snapshot), entry, (inode, &row))? =>
-        {
-            own.is_needed = true
-        }
+        Some(own) if serves(txn, own, entry, (inode, &row))? => own.is_needed = true,
         _ => {
-            let digest = |sum: u16, byte: &u8| sum.wrapping_mul(31).wrapping_add((*byte).into());
             let mut claim = Claim {
                 snapshot: txn.era()?.next,
                 origin: (remover.uid, remover.origin()),
                 command: remover.command,
                 began: remover.began,
-                entry: (parent, name.as_bytes().iter().fold(0, digest)),
+                entry: (parent, digest(name)),
                 charged: Some(now.seconds),
                 is_needed,
             };
             // A long forget stops the expiry of displaced snapshots.
             let unlisted = history.snapshots.iter().filter(|one| one.is_base).count();
             let has_room = unlisted < 4 * CLAIMS_MAX && claim.snapshot < NUMBER_MAX;
-            if history.retention == Retention::NONE
-                || !has_room
-                || !shares::admit(&mut trash.claims, &claim, now)
-            {
+            if history.retention == Retention::NONE {
+                return Ok(());
+            } else if has_room && shares::admit(&mut trash.claims, &claim, now) {
+                claim.snapshot = take_whole(txn, now, true)?;
+                trash.claims.push(claim);
+            } else if is_needed {
+                shares::note_refusal(&mut trash.refused, claim);
+            } else {
                 return Ok(());
             }
-            claim.snapshot = take_whole(txn, now, true)?;
-            trash.claims.push(claim);
         }
     }
     txn.put((), &trash);

@@ -4,4 +4,4 @@ mod claims;
 mod shares;
 
 pub use claims::{before_removal, row};
-pub(super) use claims::{refund, retained, set_open};
+pub(super) use claims::{lacks_at, lacks_in, refund, retained, set_open};

@@ -8,14 +8,18 @@ use dfs_proto::time::Timestamp;
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The most claims, and the most of one origin.
-pub(super) const CLAIMS_MAX: usize = 256;
+pub(super) const CLAIMS_MAX: usize = 384;
 const OF_ORIGIN_MAX: usize = 96;
 /// The period of the rates. No claim is displaced within it.
 const PERIOD_SECONDS: u64 = 60;
 /// An origin's claims in one period that may have at least 0, 1, 2 and 3 traits of a new one.
 const RATES: [usize; 4] = [64, 48, 32, 16];
-/// An origin's rate while half of all claims are recent, and for claims that no file needs yet.
+/// An origin's rate for claims that no file needs yet.
 const RATE_MIN: usize = 8;
+/// The rate of all origins. None takes more than it leaves, so some is left for a newcomer.
+const RATE_OF_ALL: usize = 256;
+/// The refusals that are recorded.
+const REFUSED_MAX: usize = 64;
 
 /// The number of traits that two claims share.
 fn likeness(a: &Claim, b: &Claim) -> usize {
@@ -39,8 +43,9 @@ pub(super) fn admit(claims: &mut Vec<Claim>, new: &Claim, now: Timestamp) -> boo
             .filter(|one| is_recent(one) && likeness(one, new) >= traits)
             .count()
     };
-    let is_crowded = claims.iter().filter(|one| is_recent(one)).count() >= CLAIMS_MAX / 2;
-    if (is_crowded || !new.is_needed) && alike(0) >= RATE_MIN
+    let left = RATE_OF_ALL.saturating_sub(claims.iter().filter(|one| is_recent(one)).count());
+    if alike(0) >= left
+        || !new.is_needed && alike(0) >= RATE_MIN
         || (0..).zip(RATES).any(|(traits, rate)| alike(traits) >= rate)
     {
         return false;
@@ -63,6 +68,22 @@ pub(super) fn admit(claims: &mut Vec<Claim>, new: &Claim, now: Timestamp) -> boo
         .filter(|at| may_yield(&claims[*at]))
         .max_by_key(rank);
     displaced.map(|at| claims.remove(at)).is_some()
+}
+
+/// Records a refusal in place of its process's last one. A flood displaces its own records.
+pub(super) fn note_refusal(refused: &mut Vec<Claim>, new: Claim) {
+    refused.retain(|one| (one.command, one.began) != (new.command, new.began));
+    refused.push(new);
+    if refused.len() > REFUSED_MAX {
+        let count = |at: &usize| {
+            refused
+                .iter()
+                .filter(|one| one.origin == refused[*at].origin)
+                .count()
+        };
+        let oldest = (0..REFUSED_MAX).rev().max_by_key(count);
+        refused.remove(oldest.unwrap_or(0));
+    }
 }
 
 #[cfg(test)]
@@ -91,6 +112,13 @@ mod tests {
         };
         admit(claims, &new, began).then(|| claims.push(new))?;
         Some(new)
+    }
+
+    #[test]
+    fn three_builds_leave_a_person_the_whole_rate() {
+        let claims = &mut Vec::new();
+        (1..900).for_each(|n| _ = claim(claims, 0, [1 + n % 3, n, 0, n]));
+        assert!((0..48).all(|n| claim(claims, 0, [0, n, 0, n]).is_some()));
     }
 
     #[test]

@@ -19,6 +19,19 @@ mod as_root {
     }
 
     #[test]
+    fn open_and_later_files_return_and_an_undo_reports_an_exhausted_rate() {
+        run(
+            r#"python3 -c 'import os, sys; os.write(os.open("log", os.O_CREAT | os.O_WRONLY), b"x" * 5000); print(flush=True); open(sys.argv[1])' \
+                $(mkfifo $top/end; echo $top/end) | { read; rm log; : > $top/end; }
+            dfs undo log; says 5000 stat -c %s log
+            mkdir d; touch d/{a,b,c}; find d -type f -name '?' -exec cp {} {}.x ';' -exec rm {}.x ';'; says '3 files' dfs undo d
+            for n in $(seq 20); do echo $n > f; rm f; dfs undo f; says $n cat f; rm f; done
+            mkdir e; for n in $(seq 40); do echo $n > e/f; rm e/f; done
+            fails 'snapshot lacks' dfs undo e --dry-run; fails 'snapshot lacks' dfs undo e/f"#,
+        );
+    }
+
+    #[test]
     fn a_tree_returns_however_young_it_was_also_beside_a_build() {
         run(
             r#"mkdir -p $top/tree/sub; for n in $(seq 20); do seq $((n * 300)) > $top/tree/sub/$n; done; seq 999999 > $top/tree/large

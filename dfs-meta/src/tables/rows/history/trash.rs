@@ -36,6 +36,8 @@ pub struct TrashRow {
     pub is_open: bool,
     /// The claims, oldest first.
     pub claims: Vec<Claim>,
+    /// The last needed claim that each of some processes was refused, so that an undo can report it.
+    pub refused: Vec<Claim>,
 }
 
 #[cfg(test)]
@@ -56,7 +58,8 @@ mod tests {
         let row = TrashRow {
             is_open: true,
             claims: vec![claim],
+            refused: Vec::new(),
         };
-        golden::check((), &row, "4354", "010101040501060700000809010201");
+        golden::check((), &row, "4354", "01010104050106070000080901020100");
     }
 }
