@@ -60,7 +60,7 @@ fn offsite_line(state: &Offsite, progress: Option<&OffsiteProgress>) -> String {
         "prune" => ", freeing space".to_owned(),
         "check" => ", verifying the repository".to_owned(),
         _ => format!(
-            ", {} in {} so far",
+            ", {} in {} read so far",
             show_bytes(progress.bytes),
             count(progress.files, "file")
         ),

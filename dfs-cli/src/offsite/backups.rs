@@ -33,9 +33,9 @@ pub(super) const FILES: &str = "files";
 /// The host name of notes. Each of their tags has the id of a backup, a colon, and a tag for that backup.
 const NOTES: &str = "notes-of-dfs";
 
-/// A tag with a path. A comma would separate two tags.
+/// A tag with a path. A comma would separate two tags, and restic trims spaces.
 pub(super) fn tag_of(kind: &str, path: &str) -> String {
-    format!("{kind}{}", path.replace(',', r"\x2c"))
+    format!("{kind}{}", path.replace(',', r"\x2c").replace(' ', r"\x20"))
 }
 
 /// One backup.
@@ -56,10 +56,11 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    pub(super) fn paths(&self, kind: &str) -> Vec<&str> {
+    pub(super) fn paths(&self, kind: &str) -> Vec<String> {
         self.tags
             .iter()
             .filter_map(|tag| tag.strip_prefix(kind))
+            .map(|path| path.replace(r"\x2c", ",").replace(r"\x20", " "))
             .collect()
     }
 }
@@ -82,9 +83,11 @@ fn tags(value: &Value) -> impl Iterator<Item = &str> {
 
 fn backup(value: &Value, notes: &[&Value]) -> Option<Backup> {
     let (id, time) = (value["id"].as_str()?, value["time"].as_str()?);
+    let original = value["original"].as_str().unwrap_or(id);
     let noted = notes.iter().flat_map(|note| tags(note));
-    let noted = Vec::from_iter(noted.filter_map(|tag| tag.strip_prefix(id)?.strip_prefix(':')));
-    let is_noted = !noted.is_empty();
+    let noted =
+        Vec::from_iter(noted.filter_map(|tag| tag.strip_prefix(original)?.strip_prefix(':')));
+    let is_noted = noted.iter().any(|tag| tags(value).all(|own| own != *tag));
     let tags = if is_noted {
         noted
     } else {
@@ -95,10 +98,11 @@ fn backup(value: &Value, notes: &[&Value]) -> Option<Backup> {
     Some(Backup {
         id: id.to_owned(),
         ids: vec![id.to_owned()],
-        original: value["original"].as_str().unwrap_or(id).to_owned(),
+        original: original.to_owned(),
         filesystem: value["hostname"].as_str()?.strip_prefix(HOST)?.to_owned(),
         at: Timestamp { seconds, nanos: 0 },
-        is_complete: tags.contains(&COMPLETE),
+        // `restic repair` leaves out lost data.
+        is_complete: tags.contains(&COMPLETE) && !tags.contains(&"repaired"),
         bytes: figure("total_bytes_processed"),
         // One file has the settings.
         files: figure("total_files_processed").saturating_sub(1),
@@ -107,11 +111,17 @@ fn backup(value: &Value, notes: &[&Value]) -> Option<Backup> {
     })
 }
 
-async fn listing(restic: &Restic) -> Result<Listing, Fault> {
+pub(super) async fn listing(restic: &Restic) -> Result<Listing, Fault> {
     let said = restic.call(&["snapshots", "--no-lock"], STALL).await?;
     let listed = said.values().find_map(|value| value.as_array().cloned());
     let mut listed =
         listed.ok_or_else(|| Fault::new("restic has printed no list of backups", said.errors()))?;
+    if !said.errors().is_empty() {
+        eprintln!(
+            "dfs: the list of backups may lack a damaged one; see `dfs offsite check`{}",
+            said.errors()
+        );
+    }
     listed.sort_by_key(|value| value["original"].is_null());
     let mut notes = Vec::from_iter(listed.iter().filter(|value| value["hostname"] == NOTES));
     let mut all = BTreeMap::<_, Backup>::new();
@@ -123,7 +133,12 @@ async fn listing(restic: &Restic) -> Result<Listing, Fault> {
                 .or_insert(one);
         }
     }
-    notes.retain(|note| !tags(note).any(|tag| all.values().any(|one| tag.starts_with(&one.id))));
+    notes.retain(|note| {
+        !tags(note).any(|tag| {
+            all.values()
+                .any(|one| one.is_noted && tag.starts_with(&one.original))
+        })
+    });
     Ok(Listing {
         backups: all.into_values().collect(),
         spent_notes: notes

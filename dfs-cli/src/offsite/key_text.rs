@@ -1,6 +1,7 @@
 //! Finds `NAME=value` in a key that a password field has joined, a mail has wrapped, or a word processor has quoted.
 
-const SINGLE: [char; 4] = ['\'', '‘', '’', '‚'];
+/// The last one stands for a curly quote in an encoding other than Unicode.
+const SINGLE: [char; 5] = ['\'', '‘', '’', '‚', char::REPLACEMENT_CHARACTER];
 const DOUBLE: [char; 4] = ['"', '“', '”', '„'];
 
 /// The next assignment of a variable that `is_known`: the text before it, its name, and the text after `=`.
@@ -24,8 +25,11 @@ fn value(text: &str, is_known: fn(&str) -> bool) -> Option<(String, &str)> {
     }
     let mut value = String::new();
     while let Some(open) = rest.chars().next().filter(|c| is_quote(*c)) {
+        let own = next(rest, is_known).map_or(rest, |(before, ..)| before);
         let closing = match open {
-            '\'' | '"' => &[open][..],
+            '\'' | '"' if own.matches(open).count() > 1 || !own.contains(['’', '”']) => {
+                &[open][..]
+            }
             _ if SINGLE.contains(&open) => &SINGLE,
             _ => &DOUBLE,
         };
@@ -67,11 +71,12 @@ pub(super) fn assignments(
                 .ok_or_else(|| above.split('\n').count())?;
             continue;
         };
-        let mut lines = value.split('\n');
-        let first = lines.next();
-        let lines = first
-            .into_iter()
-            .chain(lines.map(|line| line.trim_start_matches(['>', ' '])));
+        let margin: &[char] = if value.contains('\n') {
+            &['>', ' ', '\t']
+        } else {
+            &[]
+        };
+        let lines = value.split('\n').map(|line| line.trim_matches(margin));
         let list = if is_comment {
             &mut commented
         } else {

@@ -9,7 +9,7 @@ use dfs_host::{
 use dfs_proto::service::OffsiteProgress;
 use nix::{
     sys::signal::{Signal, kill},
-    unistd::{Pid, geteuid},
+    unistd::{AccessFlags, Pid, access, geteuid},
 };
 use serde_json::Value;
 use std::{
@@ -87,14 +87,16 @@ impl From<Failure> for Fault {
 pub(super) struct Said {
     /// Its standard output, without reports of progress.
     pub(super) text: String,
+    /// Whether `text` omits the ordinary entries of a recursive listing, which can be millions.
+    is_filtered: bool,
     /// The last lines of its standard error.
     errors: Vec<String>,
     /// The first files that it could not read, and their number.
     pub(super) unread: (Vec<String>, u64),
     /// The id of a backup for each failed attempt to delete it.
     undeleted: Vec<String>,
-    /// The devices that it could not create.
-    pub(super) devices: Vec<String>,
+    /// Whether the storage has refused a file.
+    pub(super) has_failed_to_save: bool,
     pub(super) code: i32,
 }
 
@@ -117,6 +119,13 @@ impl Said {
     }
 
     fn note_error(&mut self, line: &str) {
+        let signs = [
+            "unable to save",
+            "unable to create lock",
+            "Save(",
+            "no space left",
+        ];
+        self.has_failed_to_save |= signs.iter().any(|sign| line.contains(sign));
         let value: Value = serde_json::from_str(line).unwrap_or_default();
         let message = value["message"]
             .as_str()
@@ -125,9 +134,6 @@ impl Said {
             .as_str()
             .filter(|_| value["message_type"] == "error")
         {
-            if message.is_some_and(|message| message.starts_with("mknod ")) {
-                self.devices.push(item.to_owned());
-            }
             self.unread.1 += 1;
             self.unread
                 .0
@@ -136,7 +142,8 @@ impl Said {
         let lines = message
             .unwrap_or(line)
             .lines()
-            .filter(|line| !line.trim().is_empty());
+            // The lines of a stack trace have no spaces, and would displace the cause.
+            .filter(|line| line.trim().contains(' '));
         self.errors
             .extend(lines.map(|line| printable(line.as_bytes())));
         self.errors
@@ -240,6 +247,9 @@ impl Restic {
         }
         if geteuid().is_root() {
             command.env("RESTIC_CACHE_DIR", paths::rooted("/var/cache/dfs"));
+        } else if std::env::home_dir().is_none_or(|home| access(&home, AccessFlags::W_OK).is_err())
+        {
+            command.arg("--no-cache");
         }
         command.env(
             "RESTIC_FEATURES",
@@ -289,7 +299,10 @@ impl Restic {
         );
         forward(child.0.stderr.take().expect("is piped"), true, sender);
         let (mut said, mut deadline, mut last, mut progress) = (
-            Said::default(),
+            Said {
+                is_filtered: words.contains(&"--recursive"),
+                ..Said::default()
+            },
             Instant::now() + patience,
             String::new(),
             None,
@@ -401,6 +414,17 @@ impl Restic {
     }
 }
 
+/// Whether a line of a listing has a device, or an entry that its owner cannot read.
+fn is_special(line: &str) -> bool {
+    let entry: Value = serde_json::from_str(line).unwrap_or_default();
+    let mode = entry["mode"].as_u64().unwrap_or(0);
+    match entry["type"].as_str() {
+        Some("file") => mode & 0o400 == 0,
+        Some("dir") => mode & 0o100 == 0,
+        kind => matches!(kind, Some("dev" | "chardev")),
+    }
+}
+
 /// Takes a line of the standard output. Returns the part that changes only with progress.
 fn observe(
     line: &str,
@@ -412,7 +436,9 @@ fn observe(
         .then(|| serde_json::from_str::<Value>(line).ok())
         .flatten()
     else {
-        said.text += &format!("{line}\n");
+        if !said.is_filtered || is_special(line) {
+            said.text += &format!("{line}\n");
+        }
         // A counter of restic begins with the elapsed time.
         return line
             .split_once("] ")

@@ -21,6 +21,7 @@ use dfs_host::{
     settings::show_bytes,
 };
 use dfs_proto::{error::FsError, id::InodeId};
+use futures::future::OptionFuture;
 use nix::{sys::statvfs::statvfs, unistd::geteuid};
 use std::{
     collections::BTreeSet,
@@ -234,7 +235,7 @@ async fn fetch(restic: &Restic, source: &str, to: &Path, filter: &[String]) -> R
     restic.attempt(&words, to, STALL * 48).await
 }
 
-/// Restores as an ordinary user. restic verifies nothing after an error, so a further pass omits the devices.
+/// Restores as an ordinary user.
 async fn fetch_without_devices(
     restic: &Restic,
     backup: &Backup,
@@ -247,20 +248,35 @@ async fn fetch_without_devices(
         above += &format!("/{}", pattern_of(name.as_ref()));
         filter.push(format!("--exclude=!{above}"));
     }
-    loop {
-        let said = fetch(restic, &format!("{}:/{FILES}", backup.id), target, &filter).await?;
-        let option = |path: &String| format!("--exclude={}", pattern_of(path.as_ref()));
-        let more = Vec::from_iter(
-            said.devices
-                .iter()
-                .map(option)
-                .filter(|one| !filter.contains(one)),
-        );
-        if more.is_empty() {
-            return restic.require(said).map(drop);
+    let (source, mut is_readable) = (format!("{}:/{FILES}", backup.id), true);
+    let top = format!("/{}", only.display());
+    let special = restic
+        .call(&["ls", "--no-lock", "--recursive", &source, &top], STALL)
+        .await?;
+    for entry in special.values() {
+        match entry["path"].as_str().zip(entry["type"].as_str()) {
+            Some((path, "dev" | "chardev")) => {
+                filter.push(format!("--exclude={}", pattern_of(path.as_ref())))
+            }
+            _ => is_readable = false,
         }
-        filter.extend(more);
     }
+    // restic checks each byte as it arrives, but cannot read such a file back.
+    filter.push(format!("--verify={is_readable}"));
+    restic
+        .require(fetch(restic, &source, target, &filter).await?)
+        .map(drop)
+}
+
+/// The settings of a backup, within the path of `--only`.
+async fn settings_of(restic: &Restic, backup: &Backup, only: &Path) -> Result<Settings, Failure> {
+    let dumped = restic
+        .call(&["dump", "--no-lock", &backup.id, settings::FILE], STALL)
+        .await?;
+    let mut settings: Settings = serde_json::from_str(&dumped.text)
+        .map_err(|error| Failure::Declined(format!("{}: {error}", settings::FILE)))?;
+    settings.limit_to(only);
+    Ok(settings)
 }
 
 async fn copy(
@@ -284,25 +300,23 @@ async fn copy(
     let folder = private::folder()?;
     let (staged, seen) = (folder.join("staged"), folder.join("staged").join(FILES));
     let (mount, mut to) = enter(args, &target, &folder, &seen).await?.unzip();
-    let dumped = restic
-        .call(&["dump", "--no-lock", &backup.id, settings::FILE], STALL)
-        .await?;
-    let mut settings: Settings = serde_json::from_str(&dumped.text)
-        .map_err(|error| Failure::Declined(format!("{}: {error}", settings::FILE)))?;
-    settings.limit_to(only);
-    if let Some(destination) = &to
-        && !prepare(&settings, destination).await?
+    // Lost settings must not withhold the files.
+    let settings = OptionFuture::from(to.as_ref().map(|_| settings_of(restic, backup, only))).await;
+    if let (Some(destination), Some(Ok(settings))) = (&to, &settings)
+        && !prepare(settings, destination).await?
     {
         eprintln!("dfs: without an administrator's identity, quotas and policies are not restored");
         to = None;
     }
-    let filter = args
-        .only
-        .as_ref()
-        .map(|_| format!("--include=/{FILES}/{}", pattern_of(only)));
-    restic.require(fetch(restic, &backup.id, &staged, filter.as_slice()).await?)?;
+    let filter = match args.only {
+        Some(_) => format!("--include=/{FILES}/{}", pattern_of(only)),
+        None => format!("--exclude=/{}", settings::FILE),
+    };
+    restic.require(fetch(restic, &backup.id, &staged, &[filter]).await?)?;
     sync(&seen)?;
-    if let Some(mut to) = to {
+    if let Some((mut to, settings)) = to.zip(settings) {
+        let lacking = |why| format!("all files are back, but not their quotas and policies: {why}");
+        let settings = settings.map_err(|why| Failure::Declined(lacking(why)))?;
         // The link may not have lasted.
         to.admin = Admin::of_place(&to.place, args.master.timeout).await?;
         settings

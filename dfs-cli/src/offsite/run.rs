@@ -238,6 +238,7 @@ impl Work<'_> {
             host,
             run,
             excluded,
+            is_damaged: self.state.checked.is_some_and(|(_, is_intact)| !is_intact),
         }
         .save(&mut self.result)
         .await;

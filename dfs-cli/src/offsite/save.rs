@@ -1,7 +1,7 @@
 //! Saves the snapshot of a run as one backup, and decides whether that is complete (H9).
 
 use super::{
-    backups::{self, COMPLETE, FILES, LACKS, PARTIAL, WITHOUT, tag_of},
+    backups::{self, COMPLETE, FILES, HOST, LACKS, PARTIAL, WITHOUT, tag_of},
     masters::{has_run, state},
     private::Mount,
     restic::{FAILED, Fault, INCOMPLETE, Restic, STALL, Said, pattern_of},
@@ -68,6 +68,8 @@ pub(super) struct Saving<'a> {
     pub(super) host: &'a str,
     pub(super) run: &'a OffsiteRun,
     pub(super) excluded: &'a [String],
+    /// Whether the last check has found damage. A new backup may then share lost data.
+    pub(super) is_damaged: bool,
 }
 
 impl Saving<'_> {
@@ -101,10 +103,14 @@ impl Saving<'_> {
             Vec::from_iter(self.excluded.iter().map(option)),
             self.tags(PARTIAL).join(","),
         );
+        // One damaged backup would end restic's own search for the last one.
+        let mut all = backups::listing(self.restic).await?.backups.into_iter();
+        let last = all.rfind(|one| self.host.strip_prefix(HOST) == Some(&one.filesystem));
+        let parent = last.map_or("--force".to_owned(), |last| format!("--parent={}", last.id));
         let mut words = vec![
             "backup", "--host", self.host, "--tag", &tags, "--time", &time,
         ];
-        words.extend(["--group-by=host", "--no-scan", "--read-concurrency=8"]);
+        words.extend([&parent, "--no-scan", "--read-concurrency=8"]);
         words.extend(
             excluded
                 .iter()
@@ -115,7 +121,7 @@ impl Saving<'_> {
         match said.code {
             INCOMPLETE => Ok(said),
             // After an outage, a prune would only discard the data that the next run can reuse.
-            FAILED if self.restic.id().await.is_ok() => {
+            FAILED if said.has_failed_to_save && self.restic.id().await.is_ok() => {
                 let remedy = "the next run first frees the space of expired and unfinished backups. If that is too little, \
                               add space, or run `sudo dfs offsite join KEY` with --exclude or a lower --keep";
                 Err(Fault::new(FULL, format!("{remedy}{}", said.errors())))
@@ -148,7 +154,7 @@ impl Saving<'_> {
         if !has_run(state(self.master).await?, self.run.token) {
             return Err(lost_claim());
         }
-        let is_complete = said.code == 0;
+        let is_complete = said.code == 0 && !self.is_damaged;
         let mut tags = self.tags(if is_complete { COMPLETE } else { PARTIAL });
         tags.extend(
             said.unread
@@ -158,7 +164,10 @@ impl Saving<'_> {
         );
         backups::mark(self.restic, (id, self.run.at), &tags, self.folder).await?;
         result.has_saved = true;
-        if !is_complete {
+        if self.is_damaged {
+            let detail = "new backups count as partial until `sudo dfs offsite check` passes; it names the repair";
+            return Err(Fault::new(super::upkeep::DAMAGED, detail));
+        } else if !is_complete {
             let kind = format!("{} cannot be read", count(said.unread.1, "file"));
             let detail = "all others are saved in a partial backup. See `dfs why PATH`";
             return Err(Fault::new(kind, format!("{detail}{}", said.errors())));

@@ -109,7 +109,7 @@ mod waiting_as_root {
         one_master(&[&a, &b]);
         a.ok(EVERYTHING);
         a.ok(&format!(
-            "{INIT}; dfs offsite run; seq 99999 > mnt/dfs/all/deep/er/7"
+            "{INIT}; chmod 0 mnt/dfs/all/none; chmod 555 mnt/dfs/all/deep; dfs offsite run; seq 99999 > mnt/dfs/all/deep/er/7"
         ));
         let read = || {
             a.ok("curl -s 127.0.0.1:7480/metrics | awk '/seconds_count.*\"past\"/ { print $2 }'")
@@ -126,7 +126,7 @@ mod waiting_as_root {
               (printf '\\357\\273\\277'; sed 's/$/\\r/' ../key) > saved; dfs offsite restore saved one --only '/all/deep/er/7'
               test $(find one -type f) = one/all/deep/er/7");
         b.ok(&format!("{OWN_TOOLS}; {AS}; install -d -o 11 home; chmod -R a+rX ../repository saved
-              HOME=$PWD/home as 11 dfs offsite restore saved home/back --only all; cmp {{mnt/dfs,home/back}}/all/large; test ! -e home/back/all/null"));
+              HOME=/nonexistent as 11 dfs offsite restore saved home/back --only all; cmp {{mnt/dfs,home/back}}/all/large; test ! -e home/back/all/null"));
         b.fails("dfs offsite restore saved two --only typo", "lacks /typo");
         b.fails(
             "dfs offsite restore saved two --at 2001-01-01",
@@ -205,8 +205,10 @@ mod waiting_as_root {
         a.ok("dfs offsite list | grep 'partial, lacks /one/lost'; dfs offsite restore ../key part --partial; cmp part/safe mnt/dfs/safe; rm mnt/dfs/one/lost");
         a.ok("test -z \"$(dfs offsite run --if-due 2>&1)\"");
         obey(&a, kind::OFFSITE_FAILED, "offsite run");
-        a.ok("pack=$(find ../repository/data -type f | head -n 1); cp $pack pack; echo $pack > name; echo rot | dd of=$pack conv=notrunc");
+        a.ok("pack=$(ls -S ../repository/data/*/* | sed -n 1p); cp $pack pack; echo $pack > name; echo rot | dd of=$pack conv=notrunc");
         a.fails("dfs offsite check --all", "is damaged");
+        a.fails("dfs offsite run", "damaged");
+        a.ok("dfs offsite list | tail -n 1 | grep partial");
         let check = printed(&a, kind::OFFSITE_DAMAGED, "check");
         a.ok(&format!("cp pack $(< name); {check}"));
         until_ended(&a, kind::OFFSITE_DAMAGED);

@@ -39,7 +39,7 @@ mod waiting_as_root {
     fn a_backup_is_complete_beside_a_forget_and_a_reader_and_obeys_its_options() {
         let (_machines, [a]) = Machines::named(["a"]);
         one_master(&[&a]);
-        a.ok("cd mnt/dfs; mkdir -p home/photos 'tmp[1]' tmp1; seq 99999 | tee home/{text,photos/1} > /dev/null; dfs quota set tmp?1? --bytes 1GiB");
+        a.ok("cd mnt/dfs; mkdir -p home/photos 'tmp[1]' tmp1 secret; seq 99999 | tee home/{text,photos/1} > /dev/null; dfs quota set tmp?1? --bytes 1GiB");
         a.fails(&format!("{INIT} --exclude typo"), "/typo");
         a.ok(&format!(
             "{INIT} --every 1s --exclude mnt/dfs/tmp?1?/ --limit-upload 1MiB/s"
@@ -57,6 +57,7 @@ mod waiting_as_root {
         a.until("ls ../repository/locks | grep .");
         a.ok("rm held");
         run.end(shell::PATIENCE).assert_success();
+        a.ok(&format!("{PLAIN}; old=$(dfs offsite list --json | grep -oE '[0-9a-f]{{64}}'); restic rewrite --exclude /files/secret $old; rm ../repository/snapshots/$old"));
         a.ok("dfs offsite list | grep -F 'complete, without /tmp[1]'; dfs offsite restore ../key mnt/dfs/back; test \"$(ls mnt/dfs/back | xargs)\" = 'home tmp1'");
         assert_eq!(manifest(&a, "mnt/dfs/back/home"), before);
         a.fails("dfs offsite check", "is locked");
@@ -100,6 +101,19 @@ mod waiting_as_root {
         ));
         await_kind(&a, kind::OFFSITE_FAILED, false);
         a.ok("umount ../repository");
+    }
+
+    #[test]
+    fn a_damaged_backup_stops_no_later_one_and_lost_settings_withhold_no_file() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        a.ok(&format!("{INIT}; dfs offsite run; ls ../repository/data/*/* > packs; truncate -s 0 ../repository/snapshots/*; rm -r var/cache/dfs
+             echo text > mnt/dfs/file; dfs offsite run 2>&1 | grep damaged; rm $(< packs); dfs offsite restore ../key local; grep text local/file"));
+        a.fails(
+            "dfs offsite restore ../key mnt/dfs/back",
+            "all files are back",
+        );
+        a.ok("grep text mnt/dfs/back/file");
     }
 
     #[test]
