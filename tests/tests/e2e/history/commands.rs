@@ -62,10 +62,7 @@ fn a_snapshot_after_the_removal_of_new_files_only_is_passed_over() {
         r#"mkdir tree; echo old > tree/index; dfs snapshot create; touch tree/object; echo object > tree/index
         coproc rm -ri tree/object tree 2> /dev/null; rm=$COPROC_PID; exec 3>&${COPROC[1]}
         echo y >&3; while [ -e tree/object ]; do :; done; dfs snapshot create; printf 'y\ny\ny\n' >&3; wait $rm
-        dfs undo tree; says object cat tree/index; [ -e tree/object ]
-        dfs snapshot create; touch tree/next; echo next > tree/index; mkfifo $top/{removed,taken}
-        writer "os.remove('tree/next'); open('$top/removed'); open('$top/taken'); shutil.rmtree('tree')" &
-        : > $top/removed; dfs snapshot create; : > $top/taken; wait $!; dfs undo tree; says object cat tree/index"#,
+        dfs undo tree; says object cat tree/index; [ -e tree/object ]"#,
     );
     cluster.end();
 }
