@@ -177,10 +177,14 @@ async fn start_on(
         period: settings.scrub_period,
         clock,
     };
+    let upkeep = upkeep(
+        scrubber,
+        Arc::clone(&heartbeats.orders),
+        heartbeats.registered.subscribe(),
+    );
     let ended = task::spawn(async move {
         let ended = tokio::select! {
-            () = scrubber.run() => Ok(()),
-            () = Arc::clone(&heartbeats.orders).tend_disks() => Ok(()),
+            () = upkeep => Ok(()),
             () = follower.run() => Ok(()),
             () = renewer.run() => Ok(()),
             () = remembering => Ok(()),
@@ -199,6 +203,18 @@ async fn start_on(
         url,
         ended,
     })
+}
+
+/// Scrubs the disks and moves blocks between them. Nothing is written before a master has accepted the disks.
+async fn upkeep(
+    scrubber: Scrubber,
+    orders: Arc<Orders>,
+    mut registered: watch::Receiver<Option<Master>>,
+) {
+    if registered.changed().await.is_err() {
+        return std::future::pending().await;
+    }
+    tokio::join!(scrubber.run(), orders.tend_disks());
 }
 
 /// State shared by the daemon's tasks.

@@ -125,6 +125,8 @@ fn a_disk_of_another_file_system_is_refused() {
     second.announce(&["it belongs to file system"]);
     first.minions[2].kill();
     let data = first.minion_data(2);
+    // A scrub would write a new mark at once.
+    shell::ok(&format!("rm -f {}/scrubbed", data.display()));
     let before = listing(&data);
     let said = refused(
         "dfs-minion",
