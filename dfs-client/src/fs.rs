@@ -36,7 +36,10 @@ use dfs_proto::{
     error::FsError,
     extent::FileRange,
     id::InodeId,
-    session::acquire::Intent,
+    session::{
+        acquire::Intent,
+        watch::{Notices, Watch},
+    },
     view::{Cookie, Listing, Space, View},
     wire::Keyring,
 };
@@ -512,6 +515,11 @@ impl Dfs {
             }
         }
         Some(listing)
+    }
+
+    /// Edits the client's subscription, and returns other clients' changes. `None` ends the subscription.
+    pub async fn watch(&self, request: &Watch) -> Result<Option<Notices>, Error> {
+        self.core.master.watch(request).await
     }
 
     /// The target of a symbolic link.

@@ -19,7 +19,7 @@ use crate::{
 };
 use dfs_proto::{
     attr::AclKind,
-    change::{Change, Changed},
+    change::{Change, Changed, RenameMode},
     error::FsError,
     id::{InodeId, SessionId},
     session::LockOwner,
@@ -41,8 +41,9 @@ pub fn operate(
         | Change::LinkUnnamed { .. }
         | Change::Unlink { .. }
         | Change::Rmdir { .. }
-        | Change::Remove { .. }
-        | Change::Rename { .. } => names(txn, now, session, change, grant),
+        | Change::Remove { .. } => names(txn, now, session, change, grant),
+        Change::Rename { .. } => rename(txn, now, session, change, grant),
+        Change::OpenNamed { .. } => Err(no_grant("inode")),
         Change::SetAttr { inode, set } => {
             setattr::setattr(txn, now, *inode, set).map(Changed::Attr)
         }
@@ -169,25 +170,41 @@ fn names(
                 false => unlink::unlink_by(txn, now, *parent, name, Some(remover)),
             }
         }
-        Change::Rename {
-            parent,
-            name,
-            new_parent,
-            new_name,
-            mode,
-        } => {
-            let from = rename::Place {
-                parent: *parent,
-                name,
-            };
-            let to = rename::Place {
-                parent: *new_parent,
-                name: new_name,
-            };
-            rename::rename(txn, now, from, to, *mode)
-        }
         _ => unreachable!("the caller sends only changes of names"),
     }
+}
+
+fn rename(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    session: SessionId,
+    change: &Change,
+    grant: &Grant,
+) -> Result<Changed, FsError> {
+    let Change::Rename {
+        parent,
+        name,
+        new_parent,
+        new_name,
+        mode,
+    } = change
+    else {
+        unreachable!("the caller sends only renames");
+    };
+    let from = rename::Place {
+        parent: *parent,
+        name,
+    };
+    let to = rename::Place {
+        parent: *new_parent,
+        name: new_name,
+    };
+    let mut renamed = rename::rename(txn, now, from, to, *mode)?;
+    if let RenameMode::Whiteout { caller, .. } = *mode {
+        let whiteout = (session, granted_inode(grant)?, caller);
+        rename::white_out(txn, now, whiteout, from, &mut renamed)?;
+    }
+    Ok(renamed)
 }
 
 /// Applies range changes that move no data.

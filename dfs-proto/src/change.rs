@@ -4,6 +4,7 @@
 //! placement candidates), logs it, applies it once, and replies with [`Changed`]. Add variants only
 //! at the end: the wire and the log encode them by position.
 
+mod forms;
 mod remover;
 
 pub use remover::{PROGRAM_BYTES_MAX, Remover, RemoverKind};
@@ -107,6 +108,13 @@ pub enum RenameMode {
     NoReplace,
     /// Swap source and target (RENAME_EXCHANGE).
     Exchange,
+    /// Leave a character device 0:0 under the source's name (RENAME_WHITEOUT). Needs revision 11.
+    Whiteout {
+        /// Whether an existing target is replaced.
+        replaces: bool,
+        /// The owner of the device.
+        caller: Caller,
+    },
 }
 
 /// Whether setting an extended attribute may create or replace it.
@@ -428,49 +436,14 @@ pub enum Change {
     },
     /// Reports on the session's unsent changes. Returns `Done` or `Held`. Needs revision 5.
     Outbox(crate::session::OutboxChange),
-}
-
-impl Change {
-    /// The change that removes a name.
-    pub fn removal(
+    /// `Open` for the regular file under a name, which no other change can take meanwhile. The leader
+    /// logs it as `Open`. Needs revision 11.
+    OpenNamed {
+        /// The directory.
         parent: InodeId,
+        /// The name.
         name: Name,
-        is_directory: bool,
-        remover: Option<Remover>,
-    ) -> Change {
-        match remover {
-            Some(remover) => Change::Remove {
-                parent,
-                name,
-                is_directory,
-                remover,
-            },
-            None if is_directory => Change::Rmdir { parent, name },
-            None => Change::Unlink { parent, name },
-        }
-    }
-
-    /// The same change in a form that a master of this protocol revision decodes.
-    pub fn for_revision(&self, revision: u8) -> Change {
-        match self {
-            Change::Remove {
-                parent,
-                name,
-                is_directory,
-                ..
-            } if revision == 0 => Change::removal(*parent, name.clone(), *is_directory, None),
-            _ => self.clone(),
-        }
-    }
-
-    /// Makes all origins equal, for a master that would take each for another command.
-    pub fn clear_origin(&mut self) {
-        if let Change::Remove { remover, .. } = self
-            && remover.origin().is_some()
-        {
-            remover.command = Remover::with_origin(remover.command, 0);
-        }
-    }
+    },
 }
 
 /// The reply to a [`Change`].

@@ -6,7 +6,7 @@
 //!
 //! The predicted result of a deferred change outranks all replies until its batch is applied.
 
-use super::{accesses::Accesses, evicted::Evicted, recalls::Recalls, wal::WalIndexes};
+use super::{accesses::Accesses, evicted::Evicted, recalls::Recalls, shared_memory::SharedMemory};
 use crate::{
     cache_holder::CacheHolder,
     link::{Lease, MasterClock, Source},
@@ -77,7 +77,7 @@ pub(crate) struct Attrs {
     claims: Recalls,
     /// Pending access-time updates.
     pub(crate) accesses: Accesses,
-    pub(crate) wal_indexes: WalIndexes,
+    pub(crate) shared_memory: SharedMemory,
     inodes: Mutex<LruCache<InodeId, Known>>,
     names: Mutex<LruCache<(InodeId, Name), Named>>,
     /// Locked after `names`.
@@ -99,7 +99,7 @@ impl Attrs {
             whole: Recalls::default(),
             claims: Recalls::default(),
             accesses: Accesses::default(),
-            wal_indexes: WalIndexes::new(),
+            shared_memory: SharedMemory::new(),
             inodes: Mutex::new(LruCache::new(INODES_MAX)),
             names: Mutex::new(LruCache::new(NAMES_MAX)),
             evicted: Mutex::default(),
@@ -416,7 +416,7 @@ impl Attrs {
         source: Source,
         now: Duration,
     ) {
-        self.wal_indexes.learn(name, inode);
+        self.shared_memory.learn(parent, name, inode);
         let key = (parent, name.clone());
         let mut names = self.names.lock();
         let known = names.peek(&key);

@@ -10,7 +10,7 @@ mod negative_cache;
 mod recalls;
 mod runs;
 mod scans;
-mod wal;
+pub(crate) mod shared_memory;
 
 pub(crate) use accesses::relatime;
 pub(crate) use attrs::Attrs;

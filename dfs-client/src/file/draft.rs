@@ -250,7 +250,8 @@ impl Draft<'_> {
                 let (from, to) = (self.leased(*parent)?, self.leased(*new_parent)?);
                 let (moved, other) = (self.entry(&from, name)??, self.entry(&to, new_name)?);
                 let may_move = match (mode, &other) {
-                    (RenameMode::Exchange, _) | (RenameMode::NoReplace, Some(_)) => false,
+                    (RenameMode::Exchange | RenameMode::Whiteout { .. }, _)
+                    | (RenameMode::NoReplace, Some(_)) => false,
                     (_, None) => true,
                     (_, Some(other)) => other.stored == 0 || self.syncs_soon(&moved),
                 };

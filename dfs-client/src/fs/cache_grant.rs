@@ -10,7 +10,7 @@ use crate::{
 };
 use bytes::Bytes;
 use dfs_proto::{
-    attr::{AclKind, Attr},
+    attr::{AclKind, Attr, FileKind},
     error::FsError,
     id::InodeId,
     name::Name,
@@ -98,6 +98,19 @@ impl CacheGrant<'_> {
     pub fn attr_or(&self, answered: Attr) -> (Attr, Duration) {
         let known = self.attr(answered.inode);
         known.unwrap_or((answered, Duration::ZERO))
+    }
+
+    /// The newest known size of an open file, unless the cache holder may have pages from before it.
+    pub fn size(&self, inode: InodeId) -> Option<u64> {
+        let core = &self.dfs.core;
+        let attr = core
+            .attrs
+            .old_attr(inode)
+            .filter(|attr| attr.kind == FileKind::File)?;
+        core.master
+            .lease
+            .is_unbroken(self.now)
+            .then(|| self.dfs.overlaid(attr).size)
     }
 
     /// Whether the absence of this access-control list may be cached.

@@ -94,14 +94,6 @@ impl OpenFile {
         if wish.kind == LockKind::Exclusive && self.file.locks.count_granted() {
             self.file.claim_soon();
         }
-        if wish.kind == LockKind::Shared && self.marks_wal_use(&wish) {
-            // Another mount may have opened the database since SQLite's own F_GETLK.
-            let kind = LockKind::Exclusive;
-            if let Err(error) = self.test_lock(LockWish { kind, ..wish }).await {
-                self.unlock(wish.owner, wish.range).await?;
-                return Err(error);
-            }
-        }
         let now = self.core.now();
         let reopened = self.core.attrs.open(&attr, source, now);
         Ok(Locked {
@@ -113,6 +105,21 @@ impl OpenFile {
     /// As [`OpenFile::lock`], for a caller that will not wait: a lock of a handle that is already
     /// closed, on any client, does not cause a refusal.
     pub async fn try_lock(&self, wish: LockWish) -> Result<Locked, Error> {
+        // A downgrade continues the turn that its exclusive lock has begun.
+        let joins = wish.kind == LockKind::Shared
+            && self.marks_wal_use(&wish)
+            && self.file.own_lock(wish.owner, wish.range).is_none();
+        let locked = self.lock_unless_held(wish).await?;
+        // Another mount may have opened the database since SQLite's own F_GETLK.
+        if joins && let found @ (Ok(Some(_)) | Err(_)) = self.foreign_lock(wish).await {
+            self.core.attrs.doubt_pages(self.file.inode);
+            self.unlock(wish.owner, wish.range).await?;
+            return found.and(Err(FsError::Locked.into()));
+        }
+        Ok(locked)
+    }
+
+    async fn lock_unless_held(&self, wish: LockWish) -> Result<Locked, Error> {
         match self.lock(wish).await {
             Err(error) if file::is_locked(&error) => match self.find_conflict(wish).await? {
                 Some(_) => Err(error),
@@ -183,23 +190,40 @@ impl OpenFile {
 
     /// Returns another owner's lock that conflicts with `wish`.
     ///
-    /// Fails with `NoLocks` if `wish` opens an SQLite database that another client uses in WAL
-    /// mode.
+    /// Another client's use of an SQLite database in WAL mode looks exclusive. SQLite then waits for its turn.
     pub async fn test_lock(&self, wish: LockWish) -> Result<Option<LockHeld>, Error> {
-        let found = self.find_conflict(wish).await?;
-        let holder = found.map(|held| held.owner.session);
-        let other = holder.filter(|holder| *holder != self.file.session().id);
-        if let Some(session) = other.filter(|_| self.marks_wal_use(&wish)) {
-            let inode = self.file.inode;
-            tracing::warn!(
-                %inode,
-                %session,
-                "SQLite database refused: another mount has it open in WAL mode; \
-                 use one mount at a time, or PRAGMA journal_mode=DELETE"
-            );
-            return Err(FsError::NoLocks(format!("on WAL index {inode}")).into());
+        let (mut found, inode) = (self.find_conflict(wish).await?, self.file.inode);
+        if self.marks_wal_use(&wish) {
+            let foreign = found.as_mut().filter(|held| self.is_foreign(held));
+            if self
+                .core
+                .attrs
+                .shared_memory
+                .count_attempt(inode, foreign.is_some())
+            {
+                tracing::warn!(
+                    %inode,
+                    "SQLite database refused: another mount has it open in WAL mode; \
+                     use one mount at a time, or PRAGMA journal_mode=DELETE"
+                );
+            }
+            foreign
+                .into_iter()
+                .for_each(|held| held.kind = LockKind::Exclusive);
         }
         Ok(found)
+    }
+
+    /// Returns a lock of any kind that another client holds on the one byte of `wish`.
+    pub async fn foreign_lock(&self, wish: LockWish) -> Result<Option<LockHeld>, Error> {
+        let kind = LockKind::Exclusive;
+        let found = self.find_conflict(LockWish { kind, ..wish }).await?;
+        Ok(found.filter(|held| self.is_foreign(held)))
+    }
+
+    /// Whether another client holds this lock.
+    pub fn is_foreign(&self, held: &LockHeld) -> bool {
+        held.owner.session != self.file.session().id
     }
 
     /// Returns the first lock that `owner` itself holds in `range`.
@@ -215,8 +239,8 @@ impl OpenFile {
     fn marks_wal_use(&self, wish: &LockWish) -> bool {
         self.core
             .attrs
-            .wal_indexes
-            .marks_use(self.file.inode, wish.range)
+            .shared_memory
+            .marks_wal_use(self.file.inode, wish.range)
     }
 
     async fn find_conflict(&self, wish: LockWish) -> Result<Option<LockHeld>, Error> {

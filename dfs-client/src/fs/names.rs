@@ -8,7 +8,7 @@ mod xattr;
 use crate::{
     error::Error,
     file::table::journals,
-    fs::Dfs,
+    fs::{Dfs, handle::OpenFile},
     link::{Reply, Source, ask},
 };
 use dfs_proto::{
@@ -19,7 +19,7 @@ use dfs_proto::{
     name::Name,
     time::Timestamp,
 };
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 impl Dfs {
     /// [`Dfs::lookup`], if the cache can serve it.
@@ -87,6 +87,48 @@ impl Dfs {
             self.prefetch_after_miss(parent, found.inode);
         }
         Ok(found)
+    }
+
+    /// Like [`Dfs::lookup`], and [pins](Dfs::pin) a regular file that this client may open.
+    pub async fn lookup_pinned(
+        &self,
+        parent: InodeId,
+        name: &Name,
+    ) -> Result<(Attr, Option<Arc<OpenFile>>), Error> {
+        let mut attr = self.lookup(parent, name).await?;
+        while attr.kind == FileKind::File {
+            match self.pin(attr.inode).await {
+                Ok(pin) => return Ok((self.getattr(attr.inode).await?, Some(pin))),
+                Err(Error::Refused(FsError::Stale(_))) => {}
+                Err(Error::Refused(_)) => break,
+                Err(error) => return Err(error),
+            }
+            // With a lookup and an open, a distant client could lose against a quick writer for ever.
+            let next = match self
+                .change(Change::OpenNamed {
+                    parent,
+                    name: name.clone(),
+                })
+                .await
+            {
+                Ok(Reply {
+                    answer: Changed::Opened(view),
+                    ..
+                }) => view.attr,
+                Ok(_) | Err(Error::Refused(_)) => self.lookup(parent, name).await?,
+                Err(error) => return Err(error),
+            };
+            // A limited client can find the name of a file that belongs to another subtree.
+            if std::mem::replace(&mut attr, next).inode == attr.inode {
+                break;
+            }
+        }
+        Ok((attr, None))
+    }
+
+    /// The place of the data file, if `inode` was found under the name of LMDB's lock file.
+    pub fn lmdb_data(&self, inode: InodeId) -> Option<(InodeId, Name)> {
+        self.core.attrs.shared_memory.lmdb_data(inode)
     }
 
     /// Returns the parent of directory `inode`.

@@ -4,7 +4,7 @@
 //! The master waits for a client at most one lease term after a renewal. The client therefore uses
 //! its cache for only one term after *sending* the last acknowledged renewal.
 
-use dfs_proto::id::InodeId;
+use dfs_proto::{id::InodeId, session::Events};
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -44,6 +44,8 @@ pub(crate) struct Lease {
     floor: AtomicU64,
     /// The last deferred change of the sessions that have ended.
     abandoned: AtomicU64,
+    /// The last unprocessed event that the master may not have waited for, or 0.
+    missed: AtomicU64,
 }
 
 fn nanos(time: Duration) -> u64 {
@@ -72,6 +74,27 @@ impl Lease {
             self.forget_all();
         }
         self.until.fetch_max(nanos(sent + term), Ordering::AcqRel);
+    }
+
+    /// Records the arrival of events, before their renewal.
+    pub(crate) fn note_events(&self, reply: &Events, now: Duration) {
+        if reply.events.is_empty() {
+            self.missed.store(0, Ordering::Release);
+        } else if self.left(now).is_zero() {
+            self.missed.store(reply.last, Ordering::Release);
+        }
+    }
+
+    /// Records that the events up to `number` are processed.
+    pub(crate) fn note_heard(&self, number: u64) {
+        if self.missed.load(Ordering::Acquire) <= number {
+            self.missed.store(0, Ordering::Release);
+        }
+    }
+
+    /// Whether no change of another client has passed a recall of this one.
+    pub(crate) fn is_unbroken(&self, now: Duration) -> bool {
+        !self.left(now).is_zero() && self.missed.load(Ordering::Acquire) == 0
     }
 
     /// Disables caching until `until`, because a change by this client may still apply without a

@@ -6,6 +6,7 @@ mod change;
 mod clock;
 mod drain;
 mod group;
+mod notices;
 mod past;
 mod succession;
 
@@ -315,6 +316,7 @@ impl Master {
         match reply {
             Ok(Ok(events)) => {
                 self.note_log_synced(events.synced_index);
+                self.lease.note_events(&events, self.clock.monotonic());
                 match events.events.contains(&Event::ForgetAll) {
                     // The master does not wait for this invalidation, so the renewal must not
                     // extend the stale cache.
@@ -418,6 +420,7 @@ impl Master {
     /// Marks the events up to `number` as processed. The next view request or poll reports that.
     pub(crate) fn note_heard(&self, session: &Session, number: u64) {
         self.heard.store(number, Ordering::Release);
+        self.lease.note_heard(number);
         let withheld = self.withheld.lock().take_if(|(_, last)| *last <= number);
         if let Some((sent, _)) = withheld {
             self.renew_lease(session, sent);

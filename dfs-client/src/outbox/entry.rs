@@ -336,6 +336,7 @@ pub(crate) fn modified_by(change: &Change) -> Vec<InodeId> {
         | Change::Lock { inode, .. } => vec![*inode],
         Change::Commit { files, .. } => files.iter().map(|file| file.inode).collect(),
         Change::MakeUnnamed { .. }
+        | Change::OpenNamed { .. }
         | Change::Close { .. }
         | Change::Allocate { .. }
         | Change::Seal { .. }

@@ -187,6 +187,19 @@ fn next_request(
             seen.extend(step.deferred.inode);
         }
     }
+    if !rest.is_empty() {
+        // The stamps of the next request would not match a directory with added names.
+        let steps = request.entries.iter().chain(&rest).map(|entry| &entry.step);
+        let names = steps.flat_map(|step| step.deferred.change.names());
+        let directories = BTreeSet::from_iter(names.map(|(directory, _)| directory));
+        for stamp in request
+            .entries
+            .iter_mut()
+            .flat_map(|entry| &mut entry.step.found)
+        {
+            stamp.mtime.take_if(|_| directories.contains(&stamp.inode));
+        }
+    }
     request
 }
 

@@ -21,7 +21,10 @@ pub use broken::{is_broken, is_scarce};
 pub use real::RealDisk;
 #[cfg(any(test, fuzzing, feature = "simulation"))]
 pub use simulated::{Crash, Fault, SimulatedDisk};
-pub use syscalls::{page_bytes, peer_groups, receive_file, redirect, send_file, sync_mount};
+pub use syscalls::{
+    open_fuse_inode, page_bytes, peer_groups, receive_file, redirect, send_file, sync_mount,
+    write_with_fault,
+};
 
 pub(crate) use {real::read_cached_at, syscalls::SharedWords};
 

@@ -162,6 +162,33 @@ pub fn redirect(number: RawFd, file: &File) -> io::Result<()> {
         .map(drop)
 }
 
+/// Writes `bytes` and one more byte, which the kernel cannot read.
+pub fn write_with_fault(file: &File, bytes: &[u8]) -> io::Result<usize> {
+    let parts = [(bytes.as_ptr(), bytes.len()), (std::ptr::null(), 1)];
+    let vector = parts.map(|(start, iov_len)| libc::iovec {
+        iov_base: start.cast_mut().cast(),
+        iov_len,
+    });
+    // SAFETY: the kernel only reads the two buffers, and reports EFAULT for the second.
+    counted(unsafe { libc::writev(file.as_raw_fd(), vector.as_ptr(), 2) })
+}
+
+/// Opens an inode of the FUSE mount of `directory` by its number, with O_PATH. Needs CAP_DAC_READ_SEARCH.
+pub fn open_fuse_inode(directory: &File, inode: u64) -> io::Result<File> {
+    let [high, low] = [inode >> 32, inode].map(|half| (half & 0xffff_ffff) as u32);
+    // A `file_handle`: its length, FILEID_INO64_GEN, the number and the generation.
+    let handle: [u32; 5] = [12, 0x81, high, low, 0];
+    let (mount, flags) = (directory.as_raw_fd(), libc::O_PATH | libc::O_CLOEXEC);
+    // SAFETY: the kernel reads only the header and the 12 bytes that it announces.
+    let opened =
+        unsafe { libc::syscall(libc::SYS_open_by_handle_at, mount, handle.as_ptr(), flags) };
+    match RawFd::try_from(opened) {
+        // SAFETY: the descriptor is new, so it has no other owner.
+        Ok(descriptor @ 0..) => Ok(unsafe { File::from_raw_fd(descriptor) }),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
 /// Asks the dfs mount of an open directory to make all its changes durable.
 pub fn sync_mount(directory: &File) -> io::Result<()> {
     // SAFETY: this request has no argument, so the call touches no memory.

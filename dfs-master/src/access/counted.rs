@@ -14,6 +14,7 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::Acquire { ticket, .. } => (ticket.session, Verb::Acquire),
         Asked::Events { session, .. }
         | Asked::ShortenLeases { session }
+        | Asked::Watch { session, .. }
         | Asked::DescribeMount { session, .. }
         | Asked::Confirm { session } => (*session, Verb::Events),
         Asked::Committed { session, .. } => (*session, Verb::Committed),
@@ -52,7 +53,7 @@ fn verb(change: &Change) -> Verb {
         Change::SetAttr { .. } => Verb::Setattr,
         Change::SetXattr { .. } => Verb::Setxattr,
         Change::RemoveXattr { .. } => Verb::Removexattr,
-        Change::Open { .. } => Verb::Open,
+        Change::Open { .. } | Change::OpenNamed { .. } => Verb::Open,
         Change::Close { .. } => Verb::Close,
         Change::Allocate { .. } => Verb::Allocate,
         Change::Commit { .. } => Verb::Commit,

@@ -19,7 +19,7 @@ pub(crate) const COLD_LEVEL: u32 = 6;
 pub(crate) const LOST_LOCKS_LEVEL: u32 = 7;
 /// The first level with bounded commands, and with the index of changes.
 pub(crate) const SIZE_LEVEL: u32 = 8;
-/// The first level with the trash, and with the options of off-site backups.
+/// The first level with the trash, the options of off-site backups, whiteouts, and late changes beside added names.
 pub(crate) const TRASH_LEVEL: u32 = 9;
 
 impl Leadership {

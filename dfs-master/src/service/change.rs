@@ -1,7 +1,7 @@
 //! The path of a client's change: allocate ids and minions, recall leases, then propose it to the
 //! log.
 
-use crate::leadership::LATE_LEVEL;
+use crate::leadership::{LATE_LEVEL, TRASH_LEVEL};
 use crate::{
     leader::Leader,
     leadership::MACHINES_LEVEL,
@@ -13,8 +13,10 @@ use crate::{
 use dfs_meta::{
     command::{Act, Grant, Outcome},
     reader::Wants,
+    tables::{rows::TrashRow, txn::Rows},
 };
 use dfs_proto::{
+    attr::FileKind,
     block::Copies,
     change::{Change, Changed, Logged, Ticket},
     error::FsError,
@@ -33,6 +35,33 @@ impl Leader {
         change: Change,
         gone: CancellationToken,
     ) -> Result<Logged<Changed>, FsError> {
+        let Change::OpenNamed { parent, name } = change else {
+            return self.apply_change(ticket, change, gone).await;
+        };
+        let opening = Box::pin(async {
+            let change = match self.reader.lookup(parent, &name).map(|found| found.answer) {
+                // Any change under this ticket fetches the cached reply.
+                _ if self.reader.has_answered(ticket)? => Change::Close { inodes: Vec::new() },
+                Ok(attr) if attr.kind == FileKind::File => Change::Open {
+                    inode: attr.inode,
+                    truncate: false,
+                    kill_privileges: false,
+                },
+                other => return other.and(Err(FsError::NotPermitted)),
+            };
+            self.apply_change(ticket, change, gone).await
+        });
+        self.sessions
+            .with_name(ticket.session, (parent, name.clone()), opening)
+            .await
+    }
+
+    async fn apply_change(
+        &self,
+        ticket: Ticket,
+        change: Change,
+        gone: CancellationToken,
+    ) -> Result<Logged<Changed>, FsError> {
         let session = ticket.session;
         let footprint = footprint(&change);
         self.admit(ticket, &change, &footprint).await?;
@@ -43,11 +72,7 @@ impl Leader {
         let attempt = self.sessions.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);
         let grant = self.complete(ticket, &change, footprint.target).await?;
-        let (new, deferring) = match grant {
-            Grant::Inode(inode) => (Some(inode), None),
-            Grant::Deferring(inode) => (Some(inode), Some(inode)),
-            _ => (None, None),
-        };
+        let (new, deferring) = created(&grant);
         let opens = match footprint.read_lease {
             Some(inode) => self.lease_opened(session, inode).await?,
             None => false,
@@ -55,10 +80,7 @@ impl Leader {
         self.follow_inherited_writes(session, &footprint).await?;
         let mut pending = self.sessions.begin_change(session, &footprint, new).await?;
         if let Some(directory) = deferring {
-            self.sessions
-                .leases
-                .lock()
-                .claim_new(session, directory, self.now());
+            (self.sessions.leases.lock()).claim_new(session, directory, self.now());
         }
         let writable = footprint.write_lease_on(new);
         let (closed, ends) = (footprint.closes.to_vec(), footprint.ends_session);
@@ -98,11 +120,19 @@ impl Leader {
         // A late duplicate must not end a newer lease.
         if index == entry {
             self.release(session, &closed, resets)?;
+            self.sessions.announce(session, &pending);
         }
         if fresh {
             self.space.account_after(session, &answer);
         }
-        self.reply(index, leased, writes, answer)
+        // The reply cache gives a repeated open the file's present state.
+        let is_present = matches!(answer, Changed::Opened(_));
+        self.reply(
+            if is_present { entry } else { index },
+            leased,
+            writes,
+            answer,
+        )
     }
 
     /// Answers a change that only syncs the log, if the log is a group's: all that it has applied is synced (M5).
@@ -247,6 +277,10 @@ impl Leader {
             });
         }
         Ok(match change {
+            _ if change.leaves_whiteout() => {
+                self.require_all(self.reader.view_tables().has::<TrashRow>(())?, TRASH_LEVEL)?;
+                Grant::Inode(InodeId(self.new_inodes(1).await?.start))
+            }
             Change::LeaseIds => Grant::Ids(self.new_inodes(LEASED_IDS_MAX).await?),
             // A retry already has its block, even if placement would now fail.
             Change::Allocate { .. } if self.reader.has_answered(ticket)? => Grant::Nothing,
@@ -340,6 +374,15 @@ impl Leader {
             copies,
             wants: Wants::of(policy).and(Wants::of(client_policy)),
         })
+    }
+}
+
+/// The inode that a change creates, and the same if its session may defer changes of it.
+fn created(grant: &Grant) -> (Option<InodeId>, Option<InodeId>) {
+    match *grant {
+        Grant::Inode(inode) => (Some(inode), None),
+        Grant::Deferring(inode) => (Some(inode), Some(inode)),
+        _ => (None, None),
     }
 }
 

@@ -29,6 +29,7 @@ use dfs_proto::{
         acquire::{Acquired, Acquisition},
         batch::Deferred,
         space::{SpaceGrant, SpaceRequest},
+        watch::{Notices, Watch},
     },
     view::{Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Listing, Space, View},
 };
@@ -180,6 +181,15 @@ impl Master for MasterService {
         snapshots: Vec<u32>,
     ) -> Result<Logged<()>, FsError> {
         self.pin_snapshots(session, snapshots).await
+    }
+
+    async fn watch(
+        self,
+        _: Context,
+        session: SessionId,
+        request: Watch,
+    ) -> Result<Option<Notices>, FsError> {
+        self.notices(session, request).await
     }
 
     async fn describe_mount(

@@ -13,6 +13,7 @@ mod overview;
 mod past;
 mod preload;
 pub(crate) mod verdict;
+mod watch;
 mod write_behind;
 
 pub use caller::MasterService;

@@ -16,7 +16,7 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     service::MasterRequest as Call,
-    session::{batch::BATCH_CHANGES_MAX, late::Step},
+    session::{batch::BATCH_CHANGES_MAX, late::Step, watch::ADDED_MAX},
     time::Timestamp,
     view::ENTRIES_PER_ANSWER_MAX,
 };
@@ -67,6 +67,13 @@ fn load(reader: &Reader, request: &Call, now: Timestamp) -> Result<(), FsError> 
     let rehearse = |act| paged::rehearse(reader, &Command { now, act });
     match request {
         Call::Lookup { parent, name, .. } => _ = reader.lookup(*parent, name)?,
+        Call::Change {
+            change: Change::OpenNamed { parent, name },
+            ..
+        } => _ = reader.view(reader.lookup(*parent, name)?.answer.inode)?,
+        Call::Watch { request, .. } => {
+            reader.load_inodes(request.added.iter().copied().take(ADDED_MAX))?
+        }
         Call::Parent { inode, .. } => _ = reader.parent(*inode)?,
         Call::Getattr { inode, .. }
         | Call::Statfs { inode }

@@ -65,6 +65,10 @@ impl Leader {
             }
             other => return Err(unexpected(&other)),
         };
+        self.sessions
+            .watchers
+            .lock()
+            .note(session, || attrs.iter().map(|attr| attr.inode));
         let mut leased = true;
         let (now, mut leases) = (self.now(), self.sessions.leases.lock());
         for attr in &attrs {

@@ -138,6 +138,7 @@ impl Untracked {
 /// Drops the leases that have aged out, and those of ended sessions.
 pub(crate) fn sweep_leases(sessions: &Sessions, now: Duration) {
     let is_open = |session| sessions.table.lock().is_open(session);
+    sessions.watchers.lock().retain(is_open);
     // List the holders first, so that a session that opens meanwhile is not taken for ended.
     let mut gone = sessions.leases.lock().holders_to_sweep();
     gone.retain(|session| !is_open(*session));

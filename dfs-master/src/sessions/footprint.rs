@@ -133,6 +133,7 @@ pub(crate) fn footprint(change: &Change) -> Footprint<'_> {
         | Change::Sync
         | Change::Reset { .. }
         | Change::Outbox(_)
+        | Change::OpenNamed { .. }
         | Change::LeaseIds => none.on_full_disk(Accepted),
         // A stale atime may stay cached. Otherwise each read would recall the file's attributes
         // from all other sessions.

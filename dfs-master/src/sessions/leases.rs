@@ -92,6 +92,13 @@ pub struct Begun {
     pub writers: Vec<SessionId>,
 }
 
+impl Begun {
+    /// The inodes that the change affects.
+    pub(super) fn inodes(&self) -> impl Iterator<Item = InodeId> {
+        self.marks.iter().map(|(inode, ..)| *inode)
+    }
+}
+
 /// The holder of a file's write lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Writer {

@@ -18,6 +18,7 @@ mod recall;
 mod state;
 mod table;
 mod trees;
+pub(crate) mod watchers;
 mod write_leases;
 
 pub(crate) use expiry::{Untracked, expire, sweep_leases};

@@ -121,6 +121,7 @@ impl Sessions {
         let known = pending.outcome().await;
         let (_, outcome) = known.inspect_err(|_| self.abandon(&recalled))?;
         self.end_change(&recalled, false);
+        self.announce(session, &recalled);
         match outcome {
             Outcome::Refused(error) => Err(error),
             _ => Ok(()),
@@ -257,6 +258,38 @@ impl Sessions {
         let kept = begun.is_some_and(|begun| self.leases.lock().end(begun, replied, self.now()));
         self.give_back(&pending.names);
         kept
+    }
+
+    /// Records an applied change for the watchers on other mounts.
+    pub(crate) fn announce(&self, session: SessionId, change: &PendingChange) {
+        if self.watchers.lock().is_empty() {
+            return;
+        }
+        // An undo does not mark the inodes that it creates.
+        let named = change
+            .names
+            .iter()
+            .flat_map(|(parent, name)| self.reader.lookup(*parent, name));
+        let marked = change.begun.iter().flat_map(Begun::inodes);
+        let inodes = Vec::from_iter(named.map(|found| found.answer.inode).chain(marked));
+        self.watchers
+            .lock()
+            .note(session, || inodes.iter().copied());
+    }
+
+    /// Runs `work` while no change of this name can begin. Not cancellation-safe.
+    pub(crate) async fn with_name<T>(
+        &self,
+        session: SessionId,
+        name: (InodeId, Name),
+        work: impl Future<Output = T>,
+    ) -> T {
+        let names = [name];
+        let _pinned = self.share_directories(session, &names).await;
+        self.take_names(&names).await;
+        let done = work.await;
+        self.give_back(&names);
+        done
     }
 
     /// Abandons a change whose outcome is unknown because leadership was lost. Its marks stay for

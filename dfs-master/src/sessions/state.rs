@@ -5,6 +5,7 @@ use super::{
     leases::{Leases, ReadLease},
     lock_queues::WaitQueues,
     table::SessionTable,
+    watchers::Watchers,
 };
 use crate::leadership::{Leadership, derefs_to_leadership};
 use dfs_meta::{
@@ -40,6 +41,8 @@ pub struct Sessions {
     pub table: Mutex<SessionTable>,
     /// The sessions' leases.
     pub leases: Mutex<Leases>,
+    /// The subscriptions of mounts with watchers.
+    pub(crate) watchers: Mutex<Watchers>,
     /// Locked after `table`.
     pub(super) flushes: Mutex<FlushReports>,
     /// Notified when a change sends recalls, or ends and releases its hold on leases.
@@ -95,6 +98,7 @@ impl Sessions {
             leadership: Arc::clone(leadership),
             table: Mutex::new(table),
             leases: Mutex::new(leases),
+            watchers: Mutex::default(),
             flushes: Mutex::default(),
             change_progress: Notify::new(),
             claim_queues: ClaimQueues::default(),

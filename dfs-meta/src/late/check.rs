@@ -1,5 +1,6 @@
 //! Decides which late changes may apply. Changes nothing.
 
+use super::added;
 use crate::tables::{past::Past, rows::HistoryRow};
 use crate::{history::late_pins, tables::rows::DirentRow};
 use crate::{
@@ -152,7 +153,13 @@ fn is_unchanged<R: Rows>(
         )
     };
     let is_unlocked = outbox::has_lost_locks(read, late.origin, stamp.inode)?;
-    Ok(!is_unlocked && !is_foreign.contains(&true) && row.is_some_and(matches))
+    if is_unlocked || is_foreign.contains(&true) || row.is_none() {
+        return Ok(false);
+    }
+    Ok(row.is_some_and(matches)
+        || pin.map_or(Ok(false), |pin| {
+            added::are_only_names(read, pin, late, stamp)
+        })?)
 }
 
 /// Whether the directories above the changes have retained their places and permissions. The client's

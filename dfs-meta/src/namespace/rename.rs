@@ -2,7 +2,7 @@
 
 use crate::{
     blocks::extents,
-    namespace::{directory, unlink},
+    namespace::{directory, make, unlink},
     policy::inherit::inherit,
     quota::{
         account::{Growth, Shift},
@@ -17,9 +17,9 @@ use crate::{
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
-    change::{Changed, RenameMode},
+    change::{Caller, Changed, Make, RenameMode},
     error::FsError,
-    id::InodeId,
+    id::{InodeId, SessionId},
     name::Name,
     time::Timestamp,
 };
@@ -86,21 +86,59 @@ pub fn rename(
         None => None,
     };
     match (mode, target) {
-        (RenameMode::NoReplace, Some(_)) => Err(FsError::Exists),
+        (
+            RenameMode::NoReplace
+            | RenameMode::Whiteout {
+                replaces: false, ..
+            },
+            Some(_),
+        ) => Err(FsError::Exists),
         (RenameMode::Exchange, None) => Err(FsError::NotFound),
         // POSIX leaves both names in place if they link to the same inode.
-        (RenameMode::Replace | RenameMode::Exchange, Some(target))
-            if target.dirent.inode == moved.dirent.inode =>
-        {
+        (_, Some(target)) if target.dirent.inode == moved.dirent.inode => {
             Ok(answer(from, to, &moved, &mut parents, None))
         }
         (RenameMode::Exchange, Some(target)) => {
             exchange(txn, now, from, to, parents, moved, target)
         }
-        (RenameMode::Replace | RenameMode::NoReplace, target) => {
+        (RenameMode::Replace | RenameMode::NoReplace | RenameMode::Whiteout { .. }, target) => {
             replace(txn, now, from, to, parents, moved, target)
         }
     }
+}
+
+/// Creates the whiteout `inode` under the name that a rename has freed, and updates its reply.
+pub fn white_out(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    (session, inode, caller): (SessionId, InodeId, Caller),
+    from: Place<'_>,
+    renamed: &mut Changed,
+) -> Result<(), FsError> {
+    // A rename onto another link of the same inode frees no name.
+    if directory::entry(txn, from.parent, from.name)?.is_some() {
+        return Ok(());
+    }
+    let request = make::Request {
+        session,
+        inode,
+        parent: from.parent,
+        what: &Make::CharDevice(0),
+        mode: 0,
+        caller,
+        deferring: false,
+    };
+    if let Changed::Made { parent: after, .. } = make::make(txn, now, request, from.name)?
+        && let Changed::Renamed {
+            parent, new_parent, ..
+        } = renamed
+    {
+        if new_parent.inode == after.inode {
+            new_parent.clone_from(&after);
+        }
+        *parent = after;
+    }
+    Ok(())
 }
 
 fn answer(

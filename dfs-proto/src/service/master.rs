@@ -16,6 +16,7 @@ use crate::{
         acquire::{Acquired, Acquisition},
         batch::Deferred,
         space::{SpaceGrant, SpaceRequest},
+        watch::{Notices, Watch},
     },
     view::{Cookie, Layout, Listing, Space, View},
 };
@@ -187,4 +188,8 @@ pub trait Master {
 
     /// Replaces the snapshots that must not expire while the session lasts.
     async fn pin(session: SessionId, snapshots: Vec<u32>) -> Result<Logged<()>, FsError>;
+
+    /// Returns the changes for the session's watchers, without waiting. After `None`, the client must
+    /// subscribe again. Needs revision 11.
+    async fn watch(session: SessionId, request: Watch) -> Result<Option<Notices>, FsError>;
 }

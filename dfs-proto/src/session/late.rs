@@ -32,6 +32,7 @@ pub struct Stamp {
     /// The data version. `None` matches nothing, and builds a copy on the present content.
     pub version: Option<u64>,
     /// The modification time, if the client knows it. Unlike the version, it outlasts a compaction.
+    /// A directory's stamp without it tolerates no added name.
     pub mtime: Option<Timestamp>,
     /// The change time, link count and permissions, if the client knows them.
     pub attributes: Option<(Timestamp, u32, Permissions)>,

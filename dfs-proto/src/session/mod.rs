@@ -5,6 +5,7 @@ pub mod batch;
 pub mod late;
 pub mod locks;
 pub mod space;
+pub mod watch;
 
 use crate::{
     extent::FileRange,

@@ -47,6 +47,8 @@ pub const SIZE_REVISION: u8 = 10;
 pub const DISKS_REVISION: u8 = 11;
 /// The first revision with the origins of removals, and with the options and progress of off-site backups.
 pub const TRASH_REVISION: u8 = 11;
+/// The first revision with watches, whiteouts and opens by name.
+pub const WATCH_REVISION: u8 = 11;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

@@ -1,11 +1,12 @@
 //! Extends the loss of a database's lock to its journal.
 //!
 //! SQLite locks only the database. A process that has lost this lock still truncates or removes the
-//! journal, which belongs to another client's transaction by then.
+//! journal, which belongs to another client's transaction by then. LMDB's data file
+//! depends on its lock file in the same way.
 
 use super::Table;
-use crate::file::File;
 use crate::outbox::{Places, Unlocked};
+use crate::{cache::shared_memory::lmdb_data_of, file::File};
 use dfs_proto::{id::InodeId, name::Name};
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -42,7 +43,7 @@ impl Table {
         for database in unlocked.iter().filter_map(|file| places.0.get(&file.inode)) {
             let beside = places.0.iter().filter(|(_, place)| {
                 place.parent == database.parent
-                    && database_of(&place.name).as_ref() == Some(&database.name)
+                    && journals_of(&database.name).any(|name| name == place.name)
             });
             let journals = beside.filter_map(|(inode, _)| self.get(*inode));
             journals
@@ -64,10 +65,10 @@ impl Table {
 
 /// The names of the journals that the locks of a database, or of its WAL index, protect.
 fn journals_of(locked: &Name) -> impl Iterator<Item = Name> {
-    let locked = locked.as_bytes();
+    let (data, locked) = (lmdb_data_of(locked), locked.as_bytes());
     let database = locked.strip_suffix(b"-shm").unwrap_or(locked);
     let names = SUFFIXES.map(|suffix| Name::new(&[database, suffix].concat()[..]).ok());
-    names.into_iter().flatten()
+    names.into_iter().flatten().chain(data)
 }
 
 /// The name of the database whose journal would have this name.

@@ -96,6 +96,10 @@ impl Dfs {
             files.for_each(|file| file.reset_account());
         }
         negative_cache.changed(&new_dir, Some(new_name));
+        let has_whiteout = matches!(mode, RenameMode::Whiteout { .. });
+        if has_whiteout {
+            negative_cache.doubt(parent);
+        }
         self.learn(dir, source);
         self.learn(new_dir, source);
         let attrs = &self.core.attrs;
@@ -111,7 +115,7 @@ impl Dfs {
             && other.is_none();
         if (parent, name) != (new_parent, new_name) {
             // Even an entry without a lease keeps an older reply from restoring the name.
-            let stamp = source.stamp.filter(|_| !may_have_both);
+            let stamp = source.stamp.filter(|_| !may_have_both && !has_whiteout);
             let source = Source { stamp, ..source };
             attrs.learn_name(parent, name, left, source, now);
         }

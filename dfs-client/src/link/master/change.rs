@@ -24,7 +24,7 @@ use dfs_proto::{
 };
 use dfs_proto::{
     session::late::{Late, OutboxChange, SetAside},
-    wire::{LATE_REVISION, LOST_LOCKS_REVISION, TRASH_REVISION},
+    wire::{LATE_REVISION, LOST_LOCKS_REVISION, TRASH_REVISION, WATCH_REVISION},
 };
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -105,7 +105,20 @@ fn modifies(change: &Change) -> bool {
         )
 }
 
-fn outdated() -> FsError {
+/// The first revision of the protocol that has a change.
+fn first_revision(change: &Change) -> u8 {
+    match change {
+        Change::Outbox(OutboxChange::OpenWithLocks | OutboxChange::NoteLostLocks) => {
+            LOST_LOCKS_REVISION
+        }
+        Change::Outbox(_) => LATE_REVISION,
+        Change::OpenNamed { .. } => WATCH_REVISION,
+        _ if change.leaves_whiteout() => WATCH_REVISION,
+        _ => 0,
+    }
+}
+
+pub(super) fn outdated() -> FsError {
     FsError::Invalid("the master runs an earlier release; upgrade it first".to_owned())
 }
 
@@ -165,22 +178,18 @@ impl Master {
         if is_of_call {
             Call::note_sent(true)?;
         }
-        let send =
-            |Revised { client, revision }: Revised<MasterClient>, context| {
-                let (ticket, mut change) = (taken.ticket(), change.for_revision(revision));
-                if revision < TRASH_REVISION {
-                    change.clear_origin();
+        let send = |Revised { client, revision }: Revised<MasterClient>, context| {
+            let (ticket, mut change) = (taken.ticket(), change.for_revision(revision));
+            if revision < TRASH_REVISION {
+                change.clear_origin();
+            }
+            async move {
+                match revision < first_revision(&change) {
+                    true => Ok(Err(outdated())),
+                    false => client.change(context, ticket, change).await,
                 }
-                async move {
-                    match change {
-                        Change::Outbox(_) if revision < LATE_REVISION => Ok(Err(outdated())),
-                        Change::Outbox(
-                            OutboxChange::OpenWithLocks | OutboxChange::NoteLostLocks,
-                        ) if revision < LOST_LOCKS_REVISION => Ok(Err(outdated())),
-                        _ => client.change(context, ticket, change).await,
-                    }
-                }
-            };
+            }
+        };
         let unanswered = Unanswered(self, session, round);
         let answer = self.until_answered("a change", Some(session), send).await;
         if !matches!(answer, Err(Error::TimedOut { .. })) || matches!(change, Change::Outbox(_)) {

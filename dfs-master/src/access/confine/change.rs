@@ -9,7 +9,7 @@ use super::{
 };
 use dfs_proto::{
     attr::{FileKind, SetAttr, SetTime},
-    change::{Caller, Change, Make},
+    change::{Caller, Change, Make, RenameMode},
     error::FsError,
     id::InodeId,
     name::Name,
@@ -35,11 +35,16 @@ impl Bounds<'_> {
             | Change::Remove { parent, name, .. } => {
                 self.remove(parent, name, false)
             }
-            Change::Rename { parent, name, new_parent, new_name, .. } => {
+            Change::Rename { parent, name, new_parent, new_name, mode } => {
                 let moves = parent != new_parent;
+                if let RenameMode::Whiteout { caller, .. } = mode {
+                    self.make(parent, &Make::CharDevice(0), &mut 0, caller)?;
+                }
                 self.remove(parent, name, moves)?;
                 self.remove(new_parent, new_name, moves)
             }
+            // The reply checks the file.
+            Change::OpenNamed { parent, .. } => self.admit(parent, Need::Search),
             Change::SetAttr { inode, set } => self.setattr(inode, set),
             Change::SetXattr { inode, name, .. } => {
                 self.admit(inode, Need::to_set(name))?;

@@ -75,6 +75,7 @@ impl Reply<'_> {
             | To::Late(Err(error))
             | To::AwaitLock(Err(error)) => bounds.outward_error(error),
             To::AwaitLock(Ok(_))
+            | To::Watch(_)
             | To::Late(Ok(_))
             | To::ReportBad(_)
             | To::Committed(_)

@@ -12,6 +12,7 @@ use dfs_proto::{
     session::{
         acquire::{Acquisition, Intent},
         space::SpaceRequest,
+        watch::{ADDED_MAX, Watch},
     },
 };
 
@@ -82,6 +83,7 @@ impl Bounds<'_> {
                 self.inward(&mut request.base);
                 return super::admin::limit(self, &mut request.asker).map(|()| None);
             }
+            Call::Watch { request, .. } => return Ok(self.admit_watch(request)),
             Call::Late { session, late } => return self.admit_late(*session, late).map(|()| None),
             Call::Acquire { request, .. } => return self.admit_acquisition(request).map(|()| None),
             Call::GrantSpace { request, .. } => return self.admit_space(request).map(|()| None),
@@ -141,6 +143,20 @@ impl Bounds<'_> {
             Intent::Read => Ok(()),
             Intent::Change => self.check_writable(),
         }
+    }
+
+    /// Omits foreign inodes, and missing ones alike. Returns no subject.
+    fn admit_watch(self, request: &mut Watch) -> Option<InodeId> {
+        request.root = self.root();
+        request.added.truncate(ADDED_MAX);
+        request
+            .added
+            .retain_mut(|inode| self.admit(inode, Need::Read).is_ok());
+        request
+            .removed
+            .iter_mut()
+            .for_each(|inode| self.inward(inode));
+        None
     }
 
     fn admit_space(self, request: &mut SpaceRequest) -> Result<(), FsError> {

@@ -11,5 +11,5 @@ pub use audit::audit;
 pub use change::rebuild;
 pub(super) use change::{fill, note_forgotten};
 pub(super) use query::{Endings, Probe, any_name_of, find_link, link_name};
-pub use query::{complete, is_complete, name_of};
+pub use query::{complete, is_complete, name_of, some_names_of};
 pub(crate) use query::{names_of, scan_names};

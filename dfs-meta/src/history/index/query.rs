@@ -69,6 +69,20 @@ pub fn name_of(read: &impl Rows, inode: InodeId) -> Result<Option<(InodeId, Name
     find_link(read, inode, |id, _| Ok(id.until.is_none()))
 }
 
+/// Like [`name_of`], for up to `most` names.
+pub fn some_names_of(
+    read: &impl Rows,
+    inode: InodeId,
+    most: usize,
+) -> Result<Vec<(InodeId, Name)>, Damage> {
+    let mut names = Vec::new();
+    find_link(read, inode, |id, name| {
+        names.extend(id.until.is_none().then(|| (id.parent, name.clone())));
+        Ok(names.len() >= most)
+    })?;
+    Ok(names)
+}
+
 /// Like [`name_of`] for several inodes, with a fresh `view` for each.
 pub(crate) fn names_of<R: Rows>(
     view: impl Fn() -> R,

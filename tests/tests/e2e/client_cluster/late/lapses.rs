@@ -8,7 +8,7 @@ use super::{
     LOCK, ROOT, World, files,
 };
 use dfs_client::{Dfs, Error, Program};
-use dfs_proto::{attr::SetAttr, change::RenameMode, id::InodeId};
+use dfs_proto::{attr::SetAttr, change::RenameMode, id::InodeId, session::watch::Watch};
 
 async fn overwrite(dfs: &Dfs, inode: InodeId, at: u64, bytes: &[u8]) {
     let file = open(dfs, inode).await;
@@ -310,5 +310,65 @@ mod waiting {
                     ("/dfs-conflicts/client-7/table", &whole)
                 ])
         );
+    }
+}
+
+#[test]
+fn names_that_another_client_has_only_added_are_no_conflict() {
+    for case in [
+        "added", "same", "removed", "passing", "replaced", "moved", "mode",
+    ] {
+        let world = World::new();
+        let (ours, theirs) = (&world.ours, &world.theirs);
+        let top = world.run(async {
+            let top = warm(ours, "top").await;
+            put(ours, top, "old", b"").await.unwrap();
+            // A new master turns this rule on together with its index, which a watch needs too.
+            let watch = Watch {
+                number: 0,
+                since: ours.master_time(),
+                added: vec![],
+                added_since: None,
+                removed: vec![ROOT],
+                root: ROOT,
+            };
+            while ours.watch(&watch).await.is_err() {}
+            ours.sync_names().await.unwrap();
+            deferred(put(ours, top, "late", b"x"));
+            top
+        });
+        world.fence();
+        world.there.block_on(async {
+            let rename = async |from, to, new| {
+                theirs
+                    .rename(ROOT, &name(from), to, &name(new), RenameMode::Replace)
+                    .await
+                    .unwrap()
+            };
+            put(theirs, ROOT, "outside", b"").await.unwrap();
+            put(theirs, top, "new", b"").await.unwrap();
+            match case {
+                "added" => rename("outside", top, "inside").await,
+                "same" => rename("outside", top, "late").await,
+                "removed" => _ = theirs.unlink(top, &name("old")).await.unwrap(),
+                "passing" => _ = theirs.unlink(top, &name("new")).await.unwrap(),
+                "replaced" => rename("outside", top, "old").await,
+                "moved" => rename("top", ROOT, "other").await,
+                _ => _ = theirs.setattr(top, mode(0o777)).await.unwrap(),
+            }
+            mkdir(theirs, top, "last").await.unwrap();
+        });
+        assert_eq!(
+            world.run(ours.sync_names()).is_ok(),
+            case == "added",
+            "{case}"
+        );
+        let place: &[&str] = if case == "added" {
+            &["top"]
+        } else {
+            &["dfs-conflicts", "client-7", "top"]
+        };
+        assert_eq!(world.files(place)["/late"], b"x", "{case}");
+        world.run(ours.lookup(top, &name("last"))).unwrap();
     }
 }

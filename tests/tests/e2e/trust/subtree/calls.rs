@@ -12,7 +12,7 @@ use dfs_proto::{
     extent::FileRange,
     id::InodeId,
     service::{AdminClient, Rights},
-    session::{LockKind, LockWish, space::SpaceRequest},
+    session::{LockKind, LockWish, space::SpaceRequest, watch::Watch},
     time::Timestamp,
     view::Limits,
 };
@@ -100,6 +100,7 @@ async fn reads(raw: &Raw, admin: &AdminClient, inode: InodeId, own: InodeId) -> 
         master.test_lock(soon(), session, inode, WISH).await.unwrap().err(),
         master.await_lock(soon(), session, inode, WISH).await.unwrap().err(),
         raw.change(open(inode)).await.err(),
+        raw.change(Change::OpenNamed { parent: inode, name: name("f") }).await.err(),
         raw.change(clone).await.err(),
         raw.change(Change::Lock { inode, wish: WISH, known: None }).await.err(),
         raw.change(Change::Locks { inode, held: vec![WISH] }).await.err(),
@@ -272,4 +273,67 @@ async fn a_squashed_client_cannot_change_the_files_of_root() {
         assert!(errors.iter().all(is_denied), "{errors:?}");
     }
     raw.change(open(roots)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_hears_only_of_its_subtree() {
+    let site = Site::start().await;
+    let raw = site.raw(&site.world.limited(below(site.ann)).await).await;
+    let since = site.all.master_time();
+    let added = vec![ROOT, site.bob, site.home];
+    let request = Watch {
+        number: 0,
+        since,
+        added,
+        added_since: Some(since),
+        removed: vec![],
+        root: site.home,
+    };
+    let watch = async |request| {
+        raw.master
+            .watch(soon(), raw.session, request)
+            .await
+            .unwrap()
+    };
+    // A new master refuses until it has indexed its names.
+    let subscribed = async { while watch(request.clone()).await.is_err() {} };
+    tokio::time::timeout(dfs_tests::wait::PATIENCE, subscribed)
+        .await
+        .unwrap();
+    write(&site.all, site.bob, "foreign", b"bob").await;
+    write(&site.all, site.ann, "own", b"ann").await;
+    let next = Watch {
+        number: 1,
+        added: vec![],
+        ..request
+    };
+    let notices = watch(next).await.unwrap().unwrap();
+    assert_eq!(
+        (notices.paths, notices.unnamed),
+        (vec![".".into(), "own".into()], vec![])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_by_name_holds_the_file_beyond_its_removal() {
+    let site = Site::start().await;
+    let file = write(&site.all, site.ann, "f", b"ann").await;
+    let raw = site.raw(&site.world.limited(below(site.ann)).await).await;
+    let open = || {
+        raw.change(Change::OpenNamed {
+            parent: ROOT,
+            name: name("f"),
+        })
+    };
+    assert!(matches!(open().await, Ok(Changed::Opened(view)) if view.attr.inode == file));
+    raw.change(Change::Unlink {
+        parent: ROOT,
+        name: name("f"),
+    })
+    .await
+    .unwrap();
+    site.all.shutdown(dfs_tests::wait::PATIENCE).await.unwrap();
+    assert_eq!(open().await, Err(FsError::NotFound));
+    let found = raw.master.getattr(soon(), raw.session, file).await.unwrap();
+    assert_eq!(found.unwrap().answer.links, 0);
 }
