@@ -8,7 +8,7 @@ PATH=$PATH:/sbin:/usr/sbin
 programs=(
     cc:build-essential fusermount3:fuse3 pgrep:procps fio:fio sqlite3:sqlite3 rsync:rsync git:git setfattr:attr
     setfacl:acl mkfs.ext4:e2fsprogs xfs_io:xfsprogs strace:strace ip:iproute2 ss:iproute2 vim.tiny:vim-tiny
-    nft:nftables curl:curl fscrypt:fscrypt
+    nft:nftables curl:curl fscrypt:fscrypt mdb_load:lmdb-utils inotifywait:inotify-tools
     diff:diffutils tar:tar zstd:zstd python3:python3 openssl:openssl
 )
 

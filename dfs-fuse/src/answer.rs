@@ -12,6 +12,7 @@ use crate::{
     handles::Handles,
     listing::OpenDirectory,
     metrics::{Metrics, Verb},
+    retries::Retries,
 };
 use dfs_client::{Call, Error, Program, Settings};
 use dfs_host::{
@@ -81,6 +82,7 @@ pub(crate) struct Answers {
     write_backs: Arc<AtomicUsize>,
     pub(crate) interrupts: Interrupts,
     pub(crate) departures: Arc<Departures>,
+    pub(crate) retries: Arc<Retries>,
     /// The pending requests.
     pub(crate) board: Arc<Board<Request>>,
     /// The counters of finished requests.
@@ -99,6 +101,7 @@ impl Answers {
             write_backs: Arc::default(),
             interrupts: Interrupts::default(),
             departures: Arc::default(),
+            retries: Arc::default(),
             board,
             metrics: Arc::default(),
             directories: Arc::new(Handles::new()),
@@ -212,9 +215,31 @@ impl Answers {
         match outcome {
             Ok(value) => done(reply, value),
             Err(error) => {
-                let error = as_if_local(&self.directories, request, error);
+                let error = self.as_if_local(request, error);
                 refuse(&self.metrics, request, reply, &error);
             }
+        }
+    }
+
+    /// Makes an open directory that another mount has removed look empty, as on a local disk. For another
+    /// removed inode, the kernel first resolves the path again.
+    fn as_if_local(&self, request: Request, error: Error) -> Error {
+        let Error::Refused(FsError::Stale(inode)) = error else {
+            return error;
+        };
+        let mut is_open = false;
+        self.directories
+            .each(|directory| is_open |= directory.inode == inode);
+        let known = self
+            .departures
+            .client()
+            .and_then(|dfs| dfs.last_known(inode));
+        match request.verb {
+            // A removed root must not look empty.
+            _ if inode == InodeId::ROOT => error,
+            _ if is_open => FsError::NotFound.into(),
+            Verb::LookupById => error,
+            _ => self.retries.refusal(inode, known.map(|attr| attr.kind)),
         }
     }
 
@@ -254,23 +279,6 @@ impl Busy {
 impl Drop for Busy {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Release);
-    }
-}
-
-/// Makes an open directory that another mount has removed look empty, as on a local disk. Any other
-/// directory gets ESTALE, on which the kernel resolves the path again.
-fn as_if_local(directories: &Handles<OpenDirectory>, request: Request, error: Error) -> Error {
-    let mut is_open = false;
-    // A create reports a lost race in the same way. A removed root must not look empty.
-    if let Error::Refused(FsError::Stale(inode)) = error
-        && request.verb != Verb::Create
-        && inode != InodeId::ROOT
-    {
-        directories.each(|directory| is_open |= directory.inode == inode);
-    }
-    match is_open {
-        true => FsError::NotFound.into(),
-        false => error,
     }
 }
 

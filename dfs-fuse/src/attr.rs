@@ -99,6 +99,19 @@ pub(crate) fn to_set(
     }
 }
 
+/// The modification time that marks a nudge: a setattr that only raises an event for watchers.
+pub(crate) const NUDGE_TIME: Timestamp = Timestamp {
+    seconds: 1,
+    nanos: 997_331_337,
+};
+
+pub(crate) fn is_nudge(set: &SetAttr) -> bool {
+    *set == SetAttr {
+        mtime: Some(SetTime::At(NUDGE_TIME)),
+        ..SetAttr::default()
+    }
+}
+
 fn set_time(time: TimeOrNow) -> SetTime {
     match time {
         TimeOrNow::Now => SetTime::Now,

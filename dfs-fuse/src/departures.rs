@@ -48,6 +48,11 @@ impl Departures {
         self.dfs.get_or_init(|| dfs);
     }
 
+    /// That client.
+    pub(crate) fn client(&self) -> Option<&Dfs> {
+        self.dfs.get()
+    }
+
     /// Whether a request must wait for [`Departures::settled`].
     pub(crate) fn delays(&self, Request { verb, inode }: Request) -> bool {
         let depends = match verb {

@@ -25,6 +25,7 @@ mod reading;
 mod record;
 mod removers;
 mod replier;
+mod retries;
 mod root;
 mod settings;
 

@@ -104,16 +104,30 @@ impl Reader {
             },
             inode: directory.inode,
         };
+        // The kernel uses its copy of a listing from the last reply on. An unleased part must be gone by then.
+        let has_unleased =
+            offset >= AFTER_DOTS && directory.kept && directory.window().version().is_none();
         if offset < AFTER_DOTS {
             directory.window().forget();
-        } else if self.fill_from_window(&directory, offset, &mut page) {
+        } else if !has_unleased && self.fill_from_window(&directory, offset, &mut page) {
             answers.metrics.hit(request);
             self.accessed(&directory);
             page.finish();
             return self.after_reply(answers, &directory);
         }
         let (reader, open) = (self.clone(), directory.clone());
-        let work = async move { reader.fetch(&open, offset, P::ATTRS).await };
+        let work = async move {
+            if has_unleased {
+                reader.invalidator.listing(open.inode).await;
+                let (window, after) = (open.window(), listing::cookie_before(offset));
+                if window.covers(after, P::ATTRS, reader.clock.monotonic())
+                    && window.is_at_end(after)
+                {
+                    return Ok(open.inode);
+                }
+            }
+            reader.fetch(&open, offset, P::ATTRS).await
+        };
         let (reader, then) = (self.clone(), answers.clone());
         answers.later(request, page, work, move |mut page, parent| {
             reader.fill(&directory, offset, parent, &mut page);

@@ -34,6 +34,7 @@ pub struct Settings {
     /// and their opposites, dirsync (no write-behind), nonempty (hide the directory's contents),
     /// owner_only or private (for this user only), plain_source (no `dfs@` in the mount table),
     /// snapdir=NAME or none (the hidden directory of snapshots), at=SNAPSHOT,
+    /// notify (inotify events for the changes of other mounts),
     /// sloppy (ignore unknown options). nosuid, nodev and relatime are the default; there is no
     /// strictatime
     #[arg(short = 'o', long = "options", value_delimiter = ',')]
@@ -115,6 +116,10 @@ pub struct Settings {
     /// For Kubernetes: the socket of a process that holds the mount between two supervisors
     #[arg(long, hide = true)]
     pub fd_store: Option<PathBuf>,
+
+    /// For Kubernetes: acts as `-o notify` while this folder has an entry
+    #[arg(long, hide = true)]
+    pub notify_for: Option<PathBuf>,
 
     /// Log settings
     #[command(flatten)]

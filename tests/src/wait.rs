@@ -104,13 +104,6 @@ pub fn stood_still() -> Duration {
     Duration::from_millis(LONGEST.load(Ordering::Relaxed))
 }
 
-/// The time for which this thread has waited for a processor, if the kernel counts it.
-pub fn for_a_processor() -> Option<Duration> {
-    let counters = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    let nanos = counters.split(' ').nth(1)?.parse().ok()?;
-    Some(Duration::from_nanos(nanos))
-}
-
 /// The longest wait for a lease or a session of this `term` to expire. Call it after the wait.
 ///
 /// The margin covers a renewal that was pending at the fault, the master's next tick, and the

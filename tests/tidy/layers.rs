@@ -237,6 +237,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "forget",
                     "metrics",
                     "removers",
+                    "retries",
                     "root",
                 ],
             ),

@@ -5,31 +5,47 @@ use super::{
     shared::{Adapter, asked},
 };
 use crate::{
+    attr,
     forget::{Asks, Invalidator},
     metrics::Verb,
-    replier::AttrReply,
+    replier::{AttrReply, Replier},
 };
 use dfs_client::{Dfs, Error};
 use dfs_proto::{
-    attr::{SetAttr, SetTime},
+    attr::{Attr, SetAttr, SetTime},
     error::FsError,
     id::InodeId,
 };
 use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
 
 impl Adapter {
-    /// Answers getattr or statx, from the cache if possible.
-    pub(super) fn get_attributes(&self, inode: INodeNo, reply: impl AttrReply) {
+    /// Answers getattr or statx, from the cache if possible. `for_size` says that a read or a seek asks.
+    pub(super) fn get_attributes(&self, inode: INodeNo, for_size: bool, mut reply: impl AttrReply) {
         if self.past.has(inode) {
             return self.past.get_attributes(inode, reply);
         }
         let asked = asked(Verb::Getattr, inode);
         let looking = self.invalidator.looks(asked.inode, Asks::Attributes);
-        let Some(reply) = self.replier.try_attributes(reply, asked.inode) else {
-            return self.answers.metrics.hit(asked);
+        let is_news = |attr: Attr| !self.invalidator.has_size(asked.inode, attr.size);
+        if !for_size || !self.dfs.try_getattr(asked.inode).is_none_or(is_news) {
+            match self.replier.try_attributes(reply, asked.inode) {
+                Some(unused) => reply = unused,
+                None => return self.answers.metrics.hit(asked),
+            }
+        }
+        let (root, raising) = (self.root.clone(), for_size.then(|| self.replier.clone()));
+        let work = async move {
+            let attr = root.getattr(asked.inode).await?;
+            if let Some(Replier {
+                dfs, invalidator, ..
+            }) = raising
+            {
+                invalidator
+                    .raise_size(asked.inode, || dfs.cache_grant().size(asked.inode))
+                    .await;
+            }
+            Ok(attr)
         };
-        let root = self.root.clone();
-        let work = async move { root.getattr(asked.inode).await };
         let replier = self.replier.clone();
         self.answers.later(asked, reply, work, move |reply, attr| {
             replier.looked_up(reply, attr);
@@ -59,6 +75,18 @@ impl Adapter {
         reply: ReplyAttr,
     ) {
         let asked = asked(Verb::Setattr, inode);
+        if attr::is_nudge(&set) {
+            let dfs = self.dfs.clone();
+            let work = async move {
+                match (dfs.getattr(asked.inode).await, dfs.last_known(asked.inode)) {
+                    (Err(Error::Refused(FsError::Stale(_))), Some(known)) => {
+                        Ok(Attr { links: 0, ..known })
+                    }
+                    (found, _) => found,
+                }
+            };
+            return self.attributes_later(asked, reply, work);
+        }
         if set.size.is_some() {
             // A truncation holds the inode lock.
             self.invalidator.no_write_in_flight(asked.inode);
@@ -66,7 +94,7 @@ impl Adapter {
         // A handle of an expired session must not truncate newer data.
         let cut = handle.filter(|_| set.size.is_some());
         let cut = cut.and_then(|handle| self.files.get(handle));
-        let dfs = self.dfs.clone();
+        let (dfs, resizing) = (self.dfs.clone(), set.size.map(|_| self.invalidator.clone()));
         // The kernel has checked its cached owner only, which may be stale.
         let explicit = |time: &Option<SetTime>| matches!(time, Some(SetTime::At(_)));
         let owners = OwnerChanges {
@@ -86,10 +114,14 @@ impl Adapter {
                 }
             }
             clear_set_group(outsider).await?;
-            match cut {
+            let changed = match cut {
                 Some(held) => held.file.setattr(set).await,
                 None => dfs.setattr(asked.inode, set).await,
+            };
+            if let Some(invalidator) = resizing {
+                invalidator.follow_sizes().await;
             }
+            changed
         };
         self.attributes_later(asked, reply, work);
     }

@@ -83,6 +83,8 @@ impl Adapter {
                     flushes,
                     updates,
                     begins: false.into(),
+                    opener: 0,
+                    has_no_turn: false.into(),
                 });
             }
         }

@@ -2,12 +2,15 @@
 
 use super::{
     attrs::clear_set_group,
+    requester::Requester,
     shared::{Adapter, HeldFile, asked, done},
+    winner,
 };
 use crate::{
     attr, caller,
     forget::{Asks, BufferedWrite, Invalidator},
     metrics::Verb,
+    retries,
 };
 use bytes::Bytes;
 use dfs_client::{Error, OpenFile, OpenHow, Opened, Seek, Waiting};
@@ -62,6 +65,7 @@ impl Written {
     /// the write.
     fn is_in_cache(&mut self, at: u64) -> bool {
         let range = FileRange::of(self.offset, u64::from(self.len));
+        self.invalidator.note_end(self.inode, range.end);
         if self
             .buffered
             .take()
@@ -182,6 +186,8 @@ impl Adapter {
                     updates: is_updated(how_opened),
                     flushes: !flags.contains(FopenFlags::FOPEN_NOFLUSH),
                     begins: AtomicBool::new(!keeps),
+                    opener: retries::thread(),
+                    has_no_turn: false.into(),
                 };
                 record_appends(&held.file, how_opened);
                 reply.opened(files.hold(held), flags);
@@ -191,6 +197,7 @@ impl Adapter {
     /// Creates and opens a file; without a name for O_TMPFILE.
     pub(super) fn create_file(
         &self,
+        request: &Request,
         parent: INodeNo,
         name: Option<Name>,
         (mode, caller): (u32, Caller),
@@ -206,22 +213,33 @@ impl Adapter {
             .is_some()
             .then(|| self.invalidator.holds(vec![asked.inode]));
         let (synced, counted) = (is_synced(flags), self.counted.file(flags));
-        let name_here = name.clone();
+        let (name_here, invalidator) = (name.clone(), self.invalidator.clone());
+        let (user, retries) = (
+            (Requester::of(request), caller.uid),
+            self.answers.retries.clone(),
+        );
         let work = async move {
-            let Some(name_here) = name_here else {
-                return dfs.create_unnamed(asked.inode, mode, caller).await;
+            let Some(name) = name_here else {
+                return Ok((dfs.create_unnamed(asked.inode, mode, caller).await?, true));
             };
-            match dfs.create(asked.inode, &name_here, mode, caller).await {
-                // The file was created after the kernel's lookup. ESTALE makes the kernel repeat
-                // the lookup and open the existing file, with the usual permission checks.
-                Err(Error::Refused(FsError::Exists)) if !exclusive => {
-                    Err(Error::Refused(FsError::Stale(asked.inode)))
+            loop {
+                match dfs.create(asked.inode, &name, mode, caller).await {
+                    Err(Error::Refused(FsError::Exists)) if !exclusive => {}
+                    created => return Ok((created?, true)),
                 }
-                created => created,
+                if !retries.is_running() {
+                    return Err(winner::LOOK_AGAIN.into());
+                }
+                if let Some(opened) =
+                    Box::pin(winner::open(&dfs, (asked.inode, &name), user, flags)).await?
+                {
+                    let keeps = Box::pin(revalidate_on_open(&invalidator, &opened)).await;
+                    return Ok(((opened.attr, opened.file), keeps));
+                }
             }
         };
         self.answers
-            .later(asked, reply, work, move |reply, (attr, file)| {
+            .later(asked, reply, work, move |reply, ((attr, file), keeps)| {
                 record_appends(&file, flags);
                 let handle = files.hold(HeldFile {
                     file,
@@ -232,9 +250,12 @@ impl Adapter {
                     writes: true,
                     updates: is_updated(flags),
                     flushes: true,
-                    begins: AtomicBool::new(false),
+                    begins: AtomicBool::new(!keeps),
+                    opener: retries::thread(),
+                    has_no_turn: false.into(),
                 });
-                let opened = (handle, FopenFlags::FOPEN_KEEP_CACHE | direct_flags(flags));
+                let mut opened = (handle, direct_flags(flags));
+                opened.1.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
                 replier.created(reply, (asked.inode, name.as_ref()), attr, opened);
                 drop(held);
             });
@@ -305,8 +326,12 @@ impl Adapter {
         }
         let asked = asked(Verb::Readlink, inode);
         let (dfs, counted) = (self.dfs.clone(), self.counted.link());
+        let known = self.answers.retries.target(asked.inode);
         let work = async move {
-            let target = dfs.readlink(asked.inode).await?;
+            let target = match known {
+                Some(target) => target,
+                None => dfs.readlink(asked.inode).await?,
+            };
             if counted {
                 dfs.accessed(asked.inode);
             }
@@ -470,6 +495,9 @@ impl Adapter {
 /// Invalidates stale kernel caches on open. Returns whether to set `FOPEN_KEEP_CACHE`.
 async fn revalidate_on_open(invalidator: &Invalidator, opened: &Opened) -> bool {
     let (inode, alone) = (opened.attr.inode, opened.file.is_alone());
+    if opened.attr.size == 0 && !alone {
+        invalidator.follow_sizes().await;
+    }
     if opened.attrs_changed {
         invalidator.attributes(inode);
     } else if opened.keep_cache && (alone || !invalidator.is_opening(inode)) {

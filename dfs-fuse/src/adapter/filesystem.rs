@@ -47,9 +47,9 @@ impl Filesystem for Adapter {
         self.forget_lookups(inode, lookups);
     }
 
-    fn getattr(&self, request: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, request: &Request, inode: INodeNo, by: Option<FileHandle>, reply: ReplyAttr) {
         let _turn = self.turn(request);
-        self.get_attributes(inode, reply);
+        self.get_attributes(inode, by.is_some(), reply);
     }
 
     fn statx(
@@ -62,7 +62,7 @@ impl Filesystem for Adapter {
         reply: ReplyStatx,
     ) {
         let _turn = self.turn(request);
-        self.get_attributes(inode, reply);
+        self.get_attributes(inode, false, reply);
     }
 
     fn setattr(
@@ -169,12 +169,17 @@ impl Filesystem for Adapter {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
-        _: Option<Owner>,
+        owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         once!(self, request, reply, [parent, new_parent]);
         let _turn = self.turn(request);
-        self.rename_name((parent, name), (new_parent, new_name), flags, reply);
+        self.rename_name(
+            (parent, name),
+            (new_parent, new_name),
+            (flags, owner),
+            reply,
+        );
     }
 
     fn link(
@@ -221,7 +226,7 @@ impl Filesystem for Adapter {
         if let Some((name, reply)) = named(name, reply) {
             self.note_writer(request);
             let how = (mode, caller(owner, umask));
-            self.create_file(parent, Some(name), how, flags, reply);
+            self.create_file(request, parent, Some(name), how, flags, reply);
         }
     }
 
@@ -241,7 +246,8 @@ impl Filesystem for Adapter {
         }
         self.note(request);
         self.note_writer(request);
-        self.create_file(parent, None, (mode, caller(owner, umask)), flags, reply);
+        let how = (mode, caller(owner, umask));
+        self.create_file(request, parent, None, how, flags, reply);
     }
 
     fn read(

@@ -2,7 +2,10 @@
 //!
 //! A flock(2) lock is a lock of [`FLOCK_RANGE`] with an owner of its own.
 
-use super::shared::{Adapter, HeldFile, asked, done};
+use super::{
+    lmdb::Lmdb,
+    shared::{Adapter, HeldFile, asked, done},
+};
 use crate::{
     answer::{self, Request as Asked},
     caller::Caller,
@@ -138,12 +141,17 @@ impl Adapter {
         reply: ReplyEmpty,
     ) {
         held.file.set_reports_closes(held.flushes);
-        match held.file.lock_now(wish) {
+        let lmdb = self.lmdb(&held, wish);
+        let known = match &lmdb {
+            Some(lmdb) => lmdb.check_turn().err().map(Err),
+            None => held.file.lock_now(wish),
+        };
+        match known {
             Some(Ok(_)) => {
                 self.answers.metrics.hit(asked);
                 return reply.ok();
             }
-            Some(Err(error)) if waits.is_none() => {
+            Some(Err(error)) if waits.is_none() || lmdb.is_some() => {
                 return self.answers.refuse(asked, reply, &error);
             }
             _ => {}
@@ -151,11 +159,26 @@ impl Adapter {
         let invalidator = self.invalidator.clone();
         let Some(request) = waits else {
             let work = async move {
-                invalidate(asked, invalidator, held.file.try_lock(wish).await?).await;
+                let locked = match lmdb {
+                    Some(lmdb) => Box::pin(lmdb.try_lock()).await?,
+                    None => held.file.try_lock(wish).await?,
+                };
+                invalidate(asked, invalidator, locked).await;
                 Ok(())
             };
             return self.answers.later(asked, reply, work, done);
         };
+        self.await_lock((asked, request), (handle, held), (wish, lmdb), reply);
+    }
+
+    fn await_lock(
+        &self,
+        (asked, request): (Asked, RequestId),
+        (handle, held): (FileHandle, Arc<HeldFile>),
+        (wish, lmdb): (LockWish, Option<Lmdb>),
+        reply: ReplyEmpty,
+    ) {
+        let invalidator = self.invalidator.clone();
         let caller = self.answers.interrupts.register(request);
         let row = self.answers.unanswered(asked);
         let metrics = self.answers.metrics.clone();
@@ -168,7 +191,13 @@ impl Adapter {
             wish,
         });
         self.answers.spawn_unbounded(async move {
-            let mut locking = pin!(lock_or_wait(&held.file, wish, &caller, &attempts));
+            let mut locking = pin!(async {
+                let granted = lock_or_wait(&held.file, wish, &caller, &attempts).await?;
+                if let Some(lmdb) = lmdb.filter(|_| granted.is_some()) {
+                    Box::pin(lmdb.admit()).await?;
+                }
+                Ok(granted)
+            });
             let outcome = tokio::select! {
                 biased;
                 outcome = &mut locking => outcome,

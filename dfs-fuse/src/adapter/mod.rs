@@ -9,11 +9,13 @@ mod connection;
 mod ends;
 mod files;
 mod filesystem;
+mod lmdb;
 mod locks;
 mod names;
 mod ranges;
 mod requester;
 mod shared;
+mod winner;
 mod xattrs;
 
 pub(crate) use shared::{Adapter, HeldFile};

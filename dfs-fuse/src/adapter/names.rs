@@ -2,8 +2,9 @@
 
 mod directories;
 mod outage;
+mod retry;
 
-use super::shared::{Adapter, asked, done, named};
+use super::shared::{Adapter, asked, caller, done, named};
 use crate::{answer::Request as Asked, attr, metrics::Verb};
 use dfs_client::{Dfs, Error, OpenFile, absence};
 use dfs_proto::{
@@ -12,7 +13,7 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
 };
-use fuser::{Errno, INodeNo, RenameFlags, ReplyAttr, ReplyEmpty, ReplyEntry};
+use fuser::{Errno, INodeNo, Owner, RenameFlags, ReplyAttr, ReplyEmpty, ReplyEntry};
 use outage::Lookup;
 use std::{ffi::OsStr, future::Future, os::unix::ffi::OsStrExt, sync::Arc};
 
@@ -35,12 +36,17 @@ impl Adapter {
         if self.past.is_snapdir(&name) {
             return self.look_up_snapdir(asked, name, reply);
         }
+        if self.answers.retries.is_running() {
+            return self.look_up_again(asked, name, reply);
+        }
         let Some(reply) = self.replier.try_entry(reply, (asked.inode, &name)) else {
             return self.answers.metrics.hit(asked);
         };
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let looked_up = name.clone();
-        let work = async move { absence(dfs.lookup(asked.inode, &looked_up).await) };
+        let refusal = self.refusal_in(asked.inode);
+        let work =
+            async move { absence(dfs.lookup(asked.inode, &looked_up).await).map_err(refusal) };
         let respond = move |Lookup(reply), found| replier.entry(reply, (asked.inode, &name), found);
         self.answers.later(asked, Lookup(reply), work, respond);
     }
@@ -191,7 +197,7 @@ impl Adapter {
         &self,
         from: (INodeNo, &OsStr),
         to: (INodeNo, &OsStr),
-        flags: RenameFlags,
+        (flags, owner): (RenameFlags, Option<Owner>),
         reply: ReplyEmpty,
     ) {
         let (parent, name) = from;
@@ -202,6 +208,13 @@ impl Adapter {
             RenameMode::NoReplace
         } else if flags == RenameFlags::RENAME_EXCHANGE {
             RenameMode::Exchange
+        } else if let Some(owner) = owner
+            && flags - RenameFlags::RENAME_NOREPLACE == RenameFlags::RENAME_WHITEOUT
+        {
+            RenameMode::Whiteout {
+                replaces: flags == RenameFlags::RENAME_WHITEOUT,
+                caller: caller(owner, 0),
+            }
         } else {
             return reply.error(Errno::EINVAL);
         };

@@ -10,10 +10,14 @@
 
 use dfs_host::procfs::{self, status_field};
 use dfs_proto::attr::{Attr, FileKind, GROUP_EXECUTES, SET_GROUP, SET_USER, SetAttr};
+use dfs_proto::service::User;
 use fuser::Request;
 
 /// The capability to change ownership.
 const CAP_CHOWN: u32 = 0;
+/// The capability to bypass permissions.
+const CAP_DAC_OVERRIDE: u32 = 1;
+
 /// The capability to bypass owner checks.
 const CAP_FOWNER: u32 = 3;
 /// The capability to preserve set-group-id.
@@ -54,6 +58,34 @@ impl Requester {
 
     pub(super) fn is_root(self) -> bool {
         self.uid == Some(0)
+    }
+
+    /// Whether the caller has the `wanted` permissions. Must be called before the reply.
+    pub(super) fn may(self, wanted: u16, attr: &Attr, acl: &[u8]) -> bool {
+        let Some((uid, gid)) = self.uid.zip(self.gid) else {
+            return false;
+        };
+        let (mut user, mut owner) = (
+            User {
+                uid,
+                gid,
+                groups: Vec::new(),
+            },
+            attr.uid,
+        );
+        let Some(status) = self.status() else {
+            return user.may_in_any_groups(wanted, (owner, attr.gid, attr.mode), acl);
+        };
+        user.groups.extend(
+            status_field(&status, "Groups")
+                .split_whitespace()
+                .flat_map(str::parse::<u32>),
+        );
+        if self.is_root() && !has_capability(&status, CAP_DAC_OVERRIDE) {
+            // Such a root is an ordinary user, so it gets an id without privileges.
+            (user.uid, owner) = (u32::MAX, if owner == 0 { u32::MAX } else { owner });
+        }
+        user.may(wanted, (owner, attr.gid, attr.mode), acl)
     }
 
     /// Whether the caller may make these changes. Must be called before the reply.

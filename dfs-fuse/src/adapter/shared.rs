@@ -125,6 +125,10 @@ pub(crate) struct HeldFile {
     pub(super) flushes: bool,
     /// Whether the open reply invalidates all pages, and the kernel may not have processed it yet.
     pub(super) begins: AtomicBool,
+    /// The thread that opened the file, or 0.
+    pub(super) opener: u32,
+    /// Whether its LMDB database stayed in use on another mount.
+    pub(super) has_no_turn: AtomicBool,
 }
 
 impl Adapter {

@@ -9,9 +9,12 @@
 //! such a recent reply are therefore invalidated twice: at once, and after the task's next request or
 //! [`APPLY_DELAY`]. The kernel itself discards a getattr reply that an invalidation overtook (see `looks`).
 
-use super::drain::drain;
+mod holds;
+mod sizes;
+
 use super::{
     call::{Call, Sender},
+    drain::drain,
     kernel::{Entries, Kernel},
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
     replied::{APPLY_DELAY, Replied},
@@ -28,6 +31,7 @@ use futures::{
 use parking_lot::{Condvar, Mutex};
 use std::{
     collections::{HashMap, VecDeque},
+    fs::File,
     io,
     sync::{Arc, OnceLock},
     thread,
@@ -82,6 +86,8 @@ struct Shared {
     held: Mutex<HashMap<InodeId, u32>>,
     recent: Mutex<Replied>,
     looks: RequestTracker,
+    /// Held shared from the choice of a size until the kernel has it.
+    raising: tokio::sync::RwLock<()>,
 }
 
 /// Queued invalidations.
@@ -109,18 +115,19 @@ struct Names {
 /// A queued entry invalidation: its directory, its thread and its completion.
 type Queued = (InodeId, Arc<Sender>, oneshot::Receiver<()>);
 
-/// Marks directories as locked by the kernel for an operation of this mount.
-#[derive(Debug)]
-pub(crate) struct Holds {
-    shared: Arc<Shared>,
-    directories: Vec<InodeId>,
-}
-
 impl Invalidator {
     /// Attaches the notifier and starts the threads.
-    pub(crate) fn start(&self, notifier: Notifier, handoff: Arc<Handoff>) -> io::Result<()> {
+    pub(crate) fn start(
+        &self,
+        notifier: Notifier,
+        device: &File,
+        handoff: Arc<Handoff>,
+    ) -> io::Result<()> {
         self.shared.handoff.get_or_init(|| handoff);
-        let kernel = Kernel { notifier };
+        let kernel = Kernel {
+            notifier,
+            device: device.try_clone()?,
+        };
         if self.shared.kernel.set(kernel).is_err() {
             return Ok(());
         }
@@ -231,6 +238,11 @@ impl Invalidator {
     /// Invalidates a directory's cached listing after the kernel has applied the last reply.
     pub(crate) async fn list_soon(self, directory: InodeId) {
         tokio::time::sleep(APPLY_DELAY).await;
+        self.listing(directory).await;
+    }
+
+    /// Invalidates a directory's cached listing.
+    pub(crate) async fn listing(&self, directory: InodeId) {
         self.shared
             .invalidate_listings(vec![directory], NAME_WAIT)
             .await;
@@ -265,19 +277,6 @@ impl Invalidator {
         invalidated
     }
 
-    /// Marks these directories as locked by a local operation, until the guard is dropped.
-    pub(crate) fn holds(&self, directories: Vec<InodeId>) -> Holds {
-        let mut held = self.shared.held.lock();
-        for directory in &directories {
-            *held.entry(*directory).or_default() += 1;
-        }
-        drop(held);
-        Holds {
-            shared: self.shared.clone(),
-            directories,
-        }
-    }
-
     /// Whether all entry invalidations so far are complete.
     pub(crate) fn has_no_names(&self) -> bool {
         let work = self.shared.work.lock();
@@ -288,20 +287,6 @@ impl Invalidator {
     pub(crate) fn stop(&self) {
         self.shared.work.lock().stopped = true;
         self.shared.wake_names.notify_all();
-    }
-}
-
-impl Drop for Holds {
-    fn drop(&mut self) {
-        let mut held = self.shared.held.lock();
-        for directory in &self.directories {
-            if let Some(count) = held.get_mut(directory) {
-                *count -= 1;
-                if *count == 0 {
-                    held.remove(directory);
-                }
-            }
-        }
     }
 }
 

@@ -84,6 +84,8 @@ struct Activity {
     attributes: Option<Answer>,
     /// The receiver of an attribute reply that the kernel may have discarded, with none applied since.
     discarded: Option<Receiver>,
+    /// A size that the kernel has taken since the last invalidation, or 0.
+    size: u64,
 }
 
 #[derive(Debug)]
@@ -181,6 +183,7 @@ impl Activity {
             ),
             attributes: None,
             discarded: None,
+            size: 0,
         }
     }
 
@@ -240,6 +243,7 @@ impl Activity {
             None => {}
         }
         self.invalidations += 1;
+        self.size = 0;
     }
 
     fn discard(&mut self, threads: &Threads, receiver: Receiver) {
@@ -297,6 +301,11 @@ impl RequestTracker {
         self.entry(&mut self.table.lock(), inode).fills.writes += 1;
         let looks = self.clone();
         BufferedWrite { looks, inode }
+    }
+
+    /// Reads or edits the size that the kernel is known to have.
+    pub(super) fn with_size<T>(&self, inode: InodeId, visit: impl FnOnce(&mut u64) -> T) -> T {
+        visit(&mut self.entry(&mut self.table.lock(), inode).size)
     }
 
     /// The sequence number of the last read of any file.

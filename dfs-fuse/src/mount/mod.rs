@@ -8,6 +8,7 @@ mod error;
 mod handover;
 mod health;
 mod monitor;
+mod notify;
 mod options;
 mod point;
 pub mod program;

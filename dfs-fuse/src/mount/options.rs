@@ -23,6 +23,8 @@ pub(crate) struct MountOptions {
     pub(crate) plain_source: bool,
     /// The mount shows one snapshot.
     pub(crate) is_past: bool,
+    /// Watchers get events for the changes of other mounts.
+    pub(crate) notify: bool,
 }
 
 impl MountOptions {
@@ -74,6 +76,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         private: false,
         plain_source: false,
         is_past: false,
+        notify: false,
     };
     let sloppy = options.iter().any(|option| option.trim() == "sloppy");
     for option in options.iter().map(|option| option.trim()) {
@@ -87,6 +90,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
             "nonempty" => read.nonempty = true,
             // mount(8) consumes `private` as a propagation flag.
             "owner_only" | "private" => read.private = true,
+            "notify" => read.notify = true,
             "plain_source" => read.plain_source = true,
             _ if identity_in(option).is_some() || metrics_in(option).is_some() => {}
             _ if snapdir_in(option).is_some() || at_in(option).is_some() => {}

@@ -1,9 +1,9 @@
 //! The program `dfs-fuse`: runs as a mount's supervisor, or as the child that serves it.
 
 use super::{
-    channel::{Channel, ChildMessage, ROLE, SERVE, Start, Task},
+    channel::{Channel, ChildMessage, NUDGE, ROLE, SERVE, Start, Task},
     error::MountError,
-    options,
+    notify, options,
     serve::{self, Process},
     start,
     succeed::Heir,
@@ -16,7 +16,7 @@ use dfs_host::{
     settings::{self, Finding},
     signals,
 };
-use nix::sys::prctl;
+use nix::{mount::MsFlags, sys::prctl};
 use std::{env, fs::File, io, os::fd::AsFd, process::ExitCode, sync::Arc, time::Duration};
 
 /// How long a successor may take to begin serving after a stop signal.
@@ -28,6 +28,7 @@ pub fn main() -> ExitCode {
     let channel = || Channel::over(io::stdin().as_fd().try_clone_to_owned()?);
     let ended = match env::var_os(ROLE) {
         Some(role) if role == SERVE => channel().and_then(run_child),
+        Some(role) if role == NUDGE => notify::nudge_all(),
         Some(_) => channel()
             .and_then(|earlier| earlier.receive())
             .and_then(run_supervisor),
@@ -124,6 +125,13 @@ fn review(settings: &Settings) -> Vec<Finding> {
     let mut findings = settings.review();
     if let Err(error) = options::check(&settings.options) {
         findings.push(Finding::error(&["options"], error));
+    }
+    if options::of(settings)
+        .is_ok_and(|options| options.notify && options.flags.contains(MsFlags::MS_RDONLY))
+    {
+        let why =
+            "`notify` needs a writable mount; remove it, or give programs a read-only bind mount";
+        findings.push(Finding::error(&["options"], why));
     }
     findings
 }

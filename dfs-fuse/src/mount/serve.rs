@@ -11,6 +11,7 @@ use super::{
     error::MountError,
     handover::Predecessor,
     health::Reporter,
+    notify,
     options::{self, MountOptions},
     relay, report, requests,
 };
@@ -198,6 +199,7 @@ pub(super) async fn run(
         report::serve(point.device.clone(), dfs.clone(), answers.clone()),
         requests::record_progress(dfs.journal().clone(), answers.clone()),
     )));
+    let notifying = notify::start(&process.settings, dfs, &point);
     tokio::task::yield_now().await;
     process.supervisor.say(&ChildMessage::Serving(resumption));
 
@@ -207,6 +209,7 @@ pub(super) async fn run(
         _ = process.shutdown.run_until_cancelled(obey(process, &parts, dir)) => None,
     };
     process.supervisor.say(&ChildMessage::Stopping);
+    drop(notifying);
     let outcome = if let Some(result) = unmounted {
         tracing::info!("{} was unmounted", dir.display());
         let panicked = |_| Err(io::Error::other("the session thread panicked"));

@@ -70,7 +70,7 @@ pub(super) async fn mount(
     let device = File::from(session.as_fd().try_clone_to_owned()?);
     process
         .invalidator
-        .start(session.notifier(), parts.handoff.clone())?;
+        .start(session.notifier(), &device, parts.handoff.clone())?;
     parts.handoff.start(&device)?;
     let ended = serve(session)?;
     let point = Point {

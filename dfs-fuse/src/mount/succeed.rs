@@ -191,7 +191,7 @@ impl<'a> Heir<'a> {
         process.configure(&dfs, &options, point.dir()).await;
         process
             .invalidator
-            .start(session.notifier(), parts.handoff.clone())?;
+            .start(session.notifier(), &device, parts.handoff.clone())?;
         parts.handoff.start(&device)?;
         let (ended, threads) = (serve(session)?, settings.threads);
         blocking(move || Ok(stand_in.switch(device, waits, threads)?)).await?;

@@ -228,9 +228,8 @@ fn fight(path: &Path, seed: u64) -> Duration {
         };
         longest = longest.max(watch.elapsed());
         if let Err(error) = done {
-            // Another thread won the race: the name is gone or refers to another file.
-            let lost = [Some(libc::ENOENT), Some(libc::ESTALE)];
-            assert!(lost.contains(&error.raw_os_error()), "{error}");
+            // Another thread won the race.
+            assert_eq!(error.raw_os_error(), Some(libc::ENOENT), "{error}");
         }
     }
     longest

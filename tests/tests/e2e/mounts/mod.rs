@@ -14,3 +14,4 @@ mod killed;
 mod locks;
 mod outages;
 mod quotas;
+mod sharing;

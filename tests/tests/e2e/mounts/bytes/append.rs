@@ -36,13 +36,6 @@ fn record(id: u32, len: usize) -> Vec<u8> {
     record
 }
 
-/// A reader that waits longer for a processor may get fewer bytes than `fstat` has reported. The test
-/// `the_kernel_discards_a_size_that_an_invalidation_overtakes` provokes that.
-const PROMPT: Duration = Duration::from_millis(5);
-
-/// An invalidation may overtake a slower reply too: the mount's `QUIET_WAIT` has ended by then.
-const ANSWERED: Duration = Duration::from_millis(20);
-
 /// The location of the log's writers, relative to a reader's mount.
 #[derive(Clone, Copy, PartialEq)]
 enum Writers {
@@ -66,7 +59,6 @@ struct Tail {
 impl Tail {
     /// Reads up to the file's reported size.
     fn follow(&mut self, file: &File, writers: Writers) -> Result<(), String> {
-        let (began, queued) = (wait::Stopwatch::start(), wait::for_a_processor());
         let size = file.metadata().map_err(|error| error.to_string())?.len();
         let known = self.at + self.rest.len() as u64;
         let more = match size.checked_sub(known) {
@@ -79,13 +71,8 @@ impl Tail {
         let mut bytes = vec![0; usize::try_from(more).expect("fits")];
         let there = file.read_at(&mut bytes, known);
         let there = there.map_err(|error| error.to_string())?;
-        let queued = queued.zip(wait::for_a_processor());
-        let was_prompt = queued.is_some_and(|(before, after)| after - before <= PROMPT);
-        let took = began.elapsed();
-        if there < bytes.len() && writers == Writers::Elsewhere && was_prompt && took < ANSWERED {
-            return Err(format!(
-                "{there} of {more} bytes from {known} on, in {took:?}"
-            ));
+        if there < bytes.len() && writers == Writers::Elsewhere {
+            return Err(format!("{there} of {more} bytes from {known} on"));
         }
         bytes.truncate(there);
         self.rest.append(&mut bytes);

@@ -92,7 +92,7 @@ fn a_reader_never_finds_a_version_older_than_the_last_rename() {
     let (cluster, paths) = two_mounts();
     save(&paths[0], 1).expect("is saved");
     let saved = AtomicU64::new(1);
-    let (begun, mut reads, mut stale) = (AtomicU64::new(1), 0, 0);
+    let (begun, mut reads) = (AtomicU64::new(1), 0);
     thread::scope(|scope| {
         let saver = scope.spawn(|| {
             for number in 2..=times(80) {
@@ -107,12 +107,6 @@ fn a_reader_never_finds_a_version_older_than_the_last_rename() {
             let before = saved.load(Ordering::SeqCst);
             let found = match fs::read(paths[1].join("file")) {
                 Ok(found) => found,
-                // Replaced twice between the lookup and the open: docs/reference/semantics.md
-                // allows it.
-                Err(error) if error.raw_os_error() == Some(libc::ESTALE) => {
-                    stale += 1;
-                    continue;
-                }
                 Err(error) => panic!("after version {before}: {error}"),
             };
             let after = begun.load(Ordering::SeqCst);
@@ -124,9 +118,7 @@ fn a_reader_never_finds_a_version_older_than_the_last_rename() {
             reads += 1;
         }
     });
-    println!("{reads} reads, {stale} of a file that was gone");
     assert!(reads > 50, "{reads} reads");
-    assert!(stale * 20 < reads, "{stale} opens were stale");
     cluster.end();
 }
 

@@ -1,10 +1,6 @@
 //! Tests listing a large directory while other mounts change it.
 
-use dfs_tests::{
-    cluster::Cluster,
-    long,
-    wait::{self, Stopwatch},
-};
+use dfs_tests::{cluster::Cluster, long, wait::Stopwatch};
 use nix::{dir::Dir, fcntl::OFlag, sys::stat::Mode};
 use std::{
     collections::{BTreeSet, HashSet},
@@ -12,7 +8,6 @@ use std::{
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
-    time::Duration,
 };
 
 /// Threads that fill the directory.
@@ -158,10 +153,7 @@ fn a_listing_is_new_at_every_open_and_every_rewind() {
             _ => {}
         }
         assert_eq!(names_in(&mut open()), names, "opened anew, round {round}");
-        // The listing of a contended directory is invalidated shortly after it is read.
-        wait::until(Duration::from_secs(1), "a current listing", || {
-            names_in(&mut held) == names
-        });
+        assert_eq!(names_in(&mut held), names, "rewound, round {round}");
     }
     drop(held);
     cluster.end();

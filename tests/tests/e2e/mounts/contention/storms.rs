@@ -107,8 +107,8 @@ impl Player {
         let moved = kernel::rename_flags(&place(from), &place(to), libc::RENAME_NOREPLACE);
         match moved.as_ref().map_err(io::Error::raw_os_error) {
             Ok(()) => self.moved += 1,
-            // The source is missing, the target exists, or another thread just moved the token.
-            Err(Some(libc::ENOENT | libc::EEXIST | libc::ESTALE)) => {}
+            // The source is missing, or the target exists.
+            Err(Some(libc::ENOENT | libc::EEXIST)) => {}
             Err(_) => return moved,
         }
         Ok(())

@@ -11,7 +11,7 @@ use std::{
     path::Path,
 };
 
-fn reload(point: &Path) -> shell::Ended {
+pub(super) fn reload(point: &Path) -> shell::Ended {
     shell::run(&format!("{:?} reload {point:?}", binary("dfs")))
 }
 

@@ -81,11 +81,11 @@ fn a_wal_database_is_open_on_one_mount_at_a_time() {
             '.system sqlite3 {theirs} "insert into t select 2"' \
             '.system sqlite3 {ours} "insert into t select 3"'"#
     ));
-    said.assert_says("disk I/O error");
+    said.assert_says("locking protocol");
     let rows = format!("sqlite3 {theirs} 'insert into t values(4); select x from t'");
     assert_eq!(shell::ok(&rows), "1\n3\n4\n");
     // The lock itself is refused too, but only on a WAL index.
-    for (name, refusal) in [("b-shm", Some(libc::ENOLCK)), ("b", None)] {
+    for (name, refusal) in [("b-shm", Some(libc::EAGAIN)), ("b", None)] {
         let paths = paths(&cluster, name);
         let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
         set(&ours, SHARED, 128, 1).expect("free");

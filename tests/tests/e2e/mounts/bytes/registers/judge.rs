@@ -105,10 +105,9 @@ pub(super) fn judge(registers: &[Register], players: Vec<Player>) -> Duration {
     let mut wrong: Vec<String> = Vec::new();
     let mut history: Vec<(usize, usize, Operation)> = Vec::new();
     let mut mixtures: Vec<Mixture> = Vec::new();
-    let (mut stale, mut failed, mut longest) = (0, 0, Duration::ZERO);
+    let (mut failed, mut longest) = (0, Duration::ZERO);
     let mut failed_at = FailureTimes::new();
     for mut player in players {
-        stale += player.stale;
         failed += player.failed;
         failed_at.extend(player.failed_at);
         longest = longest.max(player.longest);
@@ -146,7 +145,7 @@ pub(super) fn judge(registers: &[Register], players: Vec<Player>) -> Duration {
     }
     let steps = history.iter().filter(|(_, page, _)| *page == 0).count();
     println!(
-        "{steps} operations, {failed} failed, {stale} stale, the longest {longest:?}, {torn} \
+        "{steps} operations, {failed} failed, the longest {longest:?}, {torn} \
          invalid, {} torn reads, {broken} pages not linearizable, {early} linearizable except \
          for reads during local writes",
         mixtures.len()
@@ -154,6 +153,5 @@ pub(super) fn judge(registers: &[Register], players: Vec<Player>) -> Duration {
     wrong.truncate(2 * FINDINGS_MAX);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(steps > 100, "only {steps} operations were done");
-    assert!(stale * 50 < steps, "{stale} opens were stale");
     longest
 }

@@ -80,8 +80,6 @@ struct Player {
     history: Vec<(usize, usize, Operation)>,
     mixtures: Vec<Mixture>,
     wrong: Vec<String>,
-    /// The number of opens that failed with ESTALE.
-    stale: usize,
     /// The write in flight: register, start time, label, value.
     begun: Option<(usize, u64, &'static str, Value)>,
     /// The value of each failed write, and when its error was returned.
@@ -149,11 +147,7 @@ impl Player {
         self.longest = self.longest.max(took);
         let Err(error) = outcome else { return };
         self.perhaps_wrote();
-        // Another mount replaced the name faster than it could be opened. The open had no effect,
-        // and docs/reference/semantics.md allows this.
-        if error.raw_os_error() == Some(libc::ESTALE) {
-            self.stale += 1;
-        } else if may_fail {
+        if may_fail {
             self.failed += 1;
             for register in 0..self.registers.len() {
                 // A handle that lost its session fails until it is closed. Reopening may fail too.
@@ -407,7 +401,6 @@ fn play_in(mounts: &[PathBuf], game: Game, meanwhile: impl FnOnce()) -> Duration
                 history: Vec::new(),
                 mixtures: Vec::new(),
                 wrong: Vec::new(),
-                stale: 0,
                 begun: None,
                 failed_at: Vec::new(),
                 failed: 0,

@@ -1,0 +1,57 @@
+//! Gives the kernel a file's new size in a way that it cannot discard.
+//!
+//! The kernel discards a getattr reply that an invalidation or another reply has overtaken. The read
+//! that asked would then end at the old size. A store of the last byte raises the size in any case.
+//! Unlike a reply it drops no page, so all cached ones must be valid.
+
+use super::{Call, Invalidator, READS_WAIT};
+use dfs_proto::id::InodeId;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+impl Invalidator {
+    /// Whether the kernel is known to have this size of a file.
+    pub(crate) fn has_size(&self, inode: InodeId, size: u64) -> bool {
+        size == 0 || self.shared.looks.with_size(inode, |known| *known == size)
+    }
+
+    /// Records the end of a write, to which the kernel raises the size itself.
+    pub(crate) fn note_end(&self, inode: InodeId, end: u64) {
+        self.shared
+            .looks
+            .with_size(inode, |known| *known = end.max(*known));
+    }
+
+    /// Raises the kernel's size of a file to the `newest` one, if there is any.
+    pub(crate) async fn raise_size(&self, inode: InodeId, newest: impl Fn() -> Option<u64>) {
+        // A page that was read without a lease would show zeros after the old end.
+        let until = Instant::now() + READS_WAIT;
+        while self.shared.work.lock().pages.contains_key(&inode) {
+            if Instant::now() >= until {
+                return;
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+        let (_in_order, shared) = (self.shared.raising.read().await, self.shared.clone());
+        let Some(size) = newest().filter(|size| !self.has_size(inode, *size)) else {
+            return;
+        };
+        let store = move || {
+            _ = shared
+                .kernel
+                .get()
+                .map(|kernel| kernel.raise_size(inode, size))
+        };
+        // The kernel raises the size before it waits for the page's lock.
+        Call::start(store, || {}).completes().await;
+        match newest() < Some(size) {
+            true => self.pages(inode),
+            false => self.shared.looks.with_size(inode, |known| *known = size),
+        }
+    }
+
+    /// Call this before the reply to a truncation, so that no earlier size follows it.
+    pub(crate) async fn follow_sizes(&self) {
+        drop(self.shared.raising.write().await);
+    }
+}
