@@ -95,9 +95,9 @@ pub(crate) fn mount_flags(options: &[String]) -> Result<MsFlags, Error> {
     let flag = |option: &str| match option.trim() {
         "ro" => Ok(MsFlags::MS_RDONLY),
         "noexec" => Ok(MsFlags::MS_NOEXEC),
-        "rw" | "nosuid" | "nodev" => Ok(MsFlags::empty()),
+        "rw" | "nosuid" | "nodev" | "notify" => Ok(MsFlags::empty()),
         other => refuse(format!(
-            "remove the mount option {other:?}: dfs volumes take only ro"
+            "remove the mount option {other:?}: dfs volumes take only ro and notify"
         )),
     };
     options

@@ -88,6 +88,8 @@ impl Mounts {
         mount.arg("--fd-store").arg(self.store(side));
         if side == Side::ReadOnly {
             mount.args(["-o", "ro", "--metrics", "off"]);
+        } else {
+            mount.arg("--notify-for").arg(settings.own("notify"));
         }
         Ok(mount)
     }

@@ -152,6 +152,7 @@ async fn route(
         "/csi.v1.Node/NodePublishVolume" => unary(request, |wish| publish(binds, wish)).await,
         "/csi.v1.Node/NodeUnpublishVolume" => {
             unary(request, |one: Published| async move {
+                set_notifying(&binds, &one.target, false)?;
                 binds::unpublish(one.target.as_ref())
             })
             .await
@@ -194,10 +195,32 @@ async fn publish(binds: Arc<Binds>, wish: Publish) -> Result<(), Error> {
         true => Side::ReadOnly,
         false => Side::Writable,
     };
+    let mut options = mount.flags.iter().flat_map(|list| list.split(','));
+    let notifies = options.any(|option| option.trim() == "notify");
+    if notifies && side == Side::ReadOnly {
+        return refuse(
+            "the mount option notify needs a writable volume, or readOnly: true in the pod's claim",
+        );
+    }
+    set_notifying(&binds, &wish.target, notifies)?;
     flags.extend(wish.is_read_only.then_some(MsFlags::MS_RDONLY));
     binds
         .publish((side, &wish.handle), wish.target.as_ref(), flags)
         .await
+}
+
+/// Records whether the volume at `target` has the option `notify`. The node's mount has it while any volume does.
+fn set_notifying(binds: &Binds, target: &str, notifies: bool) -> std::io::Result<()> {
+    let folder = binds.0.settings.own("notify");
+    let number = target.bytes().fold(0, |all, next| {
+        dfs_proto::checksum::mix(all ^ u64::from(next))
+    });
+    let entry = folder.join(format!("{number:016x}"));
+    match notifies {
+        true => fs::create_dir_all(folder).and_then(|()| fs::write(entry, target)),
+        false if entry.exists() => fs::remove_file(entry),
+        false => Ok(()),
+    }
 }
 
 async fn usage(one: Published) -> Result<Usages, Error> {
