@@ -467,6 +467,7 @@ impl Plain {
             Change::MakeUnnamed { .. }
             | Change::LinkUnnamed { .. }
             | Change::LeaseIds
+            | Change::OpenNamed { .. }
             | Change::Reset { .. }
             | Change::Outbox(_)
             | Change::Remove { .. } => unreachable!("not driven"),
