@@ -58,6 +58,7 @@ dfs_host::operations! {
         LeaseIds = "lease_ids",
         Batch = "batch",
         Acquire = "acquire",
+        Survey = "survey",
     }
 }
 

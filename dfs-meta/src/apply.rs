@@ -23,8 +23,8 @@ use crate::{
     replies::{self, Admission},
     tables::{
         rows::{
-            BoundedRow, ChaptersRow, EpochsRow, FilesystemRow, InodeRow, KeyNumberRow, NumbersRow,
-            RecoveredRow, ReservedInodesRow,
+            BoundedRow, ChaptersRow, EpochTimesRow, EpochsRow, FilesystemRow, InodeRow,
+            KeyNumberRow, NumbersRow, RecoveredRow, ReservedInodesRow,
         },
         txn::{Draft, Drafted, Rows, Tables, Txn},
     },
@@ -297,7 +297,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             gid,
             mode,
         } => format(txn, now, *filesystem, (*uid, *gid), *mode),
-        Act::BeginEpoch { log_end } => epoch(txn, *log_end),
+        Act::BeginEpoch { log_end } => epoch(txn, now, *log_end),
         Act::RotateKeys { steps } => rotate_keys(txn, *steps),
         Act::ReserveInodes { until } => reserve_inodes(txn, *until),
         Act::Recover {
@@ -425,13 +425,17 @@ fn chapter(txn: &mut Txn<'_>, chapter: Chapter) -> Result<Outcome, FsError> {
     Ok(Outcome::Done)
 }
 
-fn epoch(txn: &mut Txn<'_>, log_end: u64) -> Result<Outcome, FsError> {
+fn epoch(txn: &mut Txn<'_>, now: Timestamp, log_end: u64) -> Result<Outcome, FsError> {
     let mut numbers = txn.row::<NumbersRow>(())?.unwrap_or_default();
     numbers.epoch += 1;
     txn.put((), &numbers);
     let mut epochs = txn.row::<EpochsRow>(())?.unwrap_or_default();
     epochs.begin(numbers.epoch, log_end);
     txn.put((), &epochs);
+    if let Some(mut times) = txn.row::<EpochTimesRow>(())? {
+        times.begin(numbers.epoch, now);
+        txn.put((), &times);
+    }
     Ok(Outcome::EpochBegun(numbers.epoch))
 }
 
@@ -449,7 +453,7 @@ fn recover(
     let at = now;
     let epoch = numbers.epoch + 1;
     txn.put((), &RecoveredRow { at, epoch });
-    self::epoch(txn, log_end)
+    self::epoch(txn, now, log_end)
 }
 
 fn collect_garbage(

@@ -423,7 +423,7 @@ fn check_advertise(address: &str, masters: &[Address]) -> Result<(), DaemonError
         "other machines cannot dial {address}: set `advertise` to this machine's name or address, \
          with the minion's port"
     );
-    if address.ends_with(":0") || multicast || wildcard && !masters.iter().all(is_local) {
+    if address.ends_with(":0") || multicast || wildcard && !masters.iter().all(Address::is_local) {
         return Err(DaemonError::Setting(why));
     }
     if wildcard {
@@ -434,25 +434,14 @@ fn check_advertise(address: &str, masters: &[Address]) -> Result<(), DaemonError
 
 /// Returns a warning if the advertised address is local while a master may be remote.
 fn is_out_of_reach(announced: &Address, masters: &[Address]) -> Option<String> {
-    let master = masters.iter().find(|master| !is_local(master))?;
-    is_local(announced).then(|| {
+    let master = masters.iter().find(|master| !master.is_local())?;
+    announced.is_local().then(|| {
         format!(
             "other machines cannot reach this minion at {announced}. If the master at {master} \
              or any mount is remote, set `listen` to an address of this machine, or `advertise` \
              to the address that peers should dial"
         )
     })
-}
-
-/// Whether an address is reachable only from the same machine.
-fn is_local(address: &Address) -> bool {
-    let Address::Tcp(at) = address else {
-        return true;
-    };
-    let host = at.rsplit_once(':').map_or(at.as_str(), |(host, _)| host);
-    let host = host.trim_matches(['[', ']']);
-    let ip = host.parse::<std::net::IpAddr>();
-    ip.map_or(host == "localhost", |ip| ip.is_loopback())
 }
 
 fn socket_path(settings: &Settings, home: Option<&Path>) -> Option<Address> {

@@ -31,6 +31,7 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
         | Call::Getattr { session, .. }
         | Call::View { session, .. }
         | Call::Readdir { session, .. }
+        | Call::Survey { session, .. }
         | Call::Past { session, .. }
             if leader.sessions.table.lock().checks_replies(*session) =>
         {
@@ -41,6 +42,7 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
                         | To::Getattr(Ok(_))
                         | To::View(Ok(_))
                         | To::Readdir(Ok(_))
+                        | To::Survey(Ok(_))
                         | To::Past(Ok(_))
                 )
             })

@@ -12,7 +12,10 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
         Asked::Late { session, .. } => (*session, Verb::Batch),
         Asked::Acquire { ticket, .. } => (ticket.session, Verb::Acquire),
-        Asked::Events { session, .. }
+        Asked::Survey { session, .. } => (*session, Verb::Survey),
+        Asked::Distances { session, .. }
+        | Asked::EpochTimes { session }
+        | Asked::Events { session, .. }
         | Asked::ShortenLeases { session }
         | Asked::Watch { session, .. }
         | Asked::DescribeMount { session, .. }

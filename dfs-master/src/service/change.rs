@@ -291,7 +291,14 @@ impl Leader {
                 near,
             } => {
                 self.minions.await_registrations().await;
-                self.place((*inode, *policy), avoid, *near)?
+                let mut grant = self.place((*inode, *policy), avoid, *near)?;
+                if let Grant::Block { replicas, .. } = &mut grant {
+                    self.sessions
+                        .remotes
+                        .lock()
+                        .order_chain(ticket.session, replicas, *near);
+                }
+                grant
             }
             Change::Commit { files, .. } if self.space.is_exempt_refill(files)? => Grant::Refill,
             _ => Grant::Nothing,

@@ -28,6 +28,7 @@ use dfs_proto::{
         BadReplica, Events, Holdings, LockHeld, LockWish, SessionGrant, SessionHello,
         acquire::{Acquired, Acquisition},
         batch::Deferred,
+        distance::{Distances, EpochTimes, Survey},
         space::{SpaceGrant, SpaceRequest},
         watch::{Notices, Watch},
     },
@@ -190,6 +191,41 @@ impl Master for MasterService {
         request: Watch,
     ) -> Result<Option<Notices>, FsError> {
         self.notices(session, request).await
+    }
+
+    async fn survey(
+        self,
+        _: Context,
+        session: SessionId,
+        request: Survey,
+    ) -> Result<Logged<Vec<Acquired>>, FsError> {
+        self.surveyed(session, &request).await
+    }
+
+    async fn distances(
+        self,
+        _: Context,
+        session: SessionId,
+        distances: Distances,
+    ) -> Result<Logged<()>, FsError> {
+        self.check(session).await?;
+        self.leader.sessions.remotes.lock().set(session, distances);
+        Ok(self.with_position(self.leader.reader.lent(|_| Ok(()), |()| false)?))
+    }
+
+    async fn epoch_times(
+        self,
+        _: Context,
+        session: SessionId,
+    ) -> Result<Logged<EpochTimes>, FsError> {
+        use dfs_meta::tables::{rows::EpochTimesRow, txn::Rows};
+        self.check(session).await?;
+        let read = |view: &TablesView| {
+            Ok(EpochTimes(
+                view.row::<EpochTimesRow>(())?.unwrap_or_default().0,
+            ))
+        };
+        Ok(self.with_position(self.leader.reader.lent(read, |_| true)?))
     }
 
     async fn describe_mount(

@@ -12,6 +12,7 @@ mod master;
 mod overview;
 mod past;
 mod preload;
+mod survey;
 pub(crate) mod verdict;
 mod watch;
 mod write_behind;

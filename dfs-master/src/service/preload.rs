@@ -37,10 +37,12 @@ pub(crate) async fn preloaded(leadership: &Leadership, request: Call) -> Result<
         | Call::Confirm { .. }
         | Call::ShortenLeases { .. }
         | Call::DescribeMount { .. }
+        | Call::Distances { .. }
         | Call::ReportBad { .. }
         | Call::Pin { .. } => true,
         // These read so many rows that they must notice the beginning of paging themselves.
         Call::Readdir { .. }
+        | Call::Survey { .. }
         | Call::Holdings { .. }
         | Call::View { .. }
         | Call::Locate { .. }
@@ -73,6 +75,9 @@ fn load(reader: &Reader, request: &Call, now: Timestamp) -> Result<(), FsError> 
         } => _ = reader.view(reader.lookup(*parent, name)?.answer.inode)?,
         Call::Watch { request, .. } => {
             reader.load_inodes(request.added.iter().copied().take(ADDED_MAX))?
+        }
+        Call::Survey { request, .. } => {
+            _ = super::survey::list(&reader.view_tables(), request, |_| true)?
         }
         Call::Parent { inode, .. } => _ = reader.parent(*inode)?,
         Call::Getattr { inode, .. }

@@ -1,7 +1,9 @@
 //! Orders acquisitions against other sessions: their requests in progress, and their idle leases.
 
 use super::state::Sessions;
+use dfs_meta::tables::{rows::InodeRow, txn::Rows};
 use dfs_proto::{
+    attr::FileKind,
     id::{InodeId, SessionId},
     session::{Event, Recall},
 };
@@ -11,6 +13,9 @@ use tokio::time::timeout;
 
 /// The longest wait for idle holders. The acquisition then goes without their inodes.
 const EVICTION_WAIT: Duration = Duration::from_millis(250);
+
+/// The largest open file that is recalled with a neighbour. Its reader loses the cached pages.
+const NEIGHBOUR_BYTES_MAX: u64 = 1 << 20;
 
 /// Inodes on which no other request acquires a write lease while this guard lives (W7).
 pub(crate) struct Pinned<'a> {
@@ -55,6 +60,42 @@ impl Sessions {
         for (reader, recalls) in self.by_reader(session, recalls) {
             self.send_recalls(reader, &recalls);
         }
+    }
+
+    /// Recalls the neighbours of these files from distant readers, which would otherwise delay a change
+    /// of each. Returns the leases to evict once a later event is acknowledged.
+    pub(super) fn recall_neighbours(
+        &self,
+        recalls: &[(SessionId, Recall)],
+    ) -> Vec<(SessionId, InodeId)> {
+        let is_cheap = |inode: &InodeId| {
+            let row = self
+                .reader
+                .view_tables()
+                .row::<InodeRow>(*inode)
+                .ok()
+                .flatten();
+            row.is_some_and(|row| {
+                row.kind == FileKind::File && (row.opens == 0 || row.size <= NEIGHBOUR_BYTES_MAX)
+            })
+        };
+        let (mut recalled, now) = (Vec::new(), self.now());
+        for (reader, recall) in recalls
+            .iter()
+            .filter(|(_, one)| one.names.is_empty() && !one.whole)
+        {
+            if !self.remotes.lock().is_series(*reader, recall.inode, now) {
+                continue;
+            }
+            let mut idle = self.leases.lock().idle_beside(*reader, recall.inode, now);
+            idle.retain(is_cheap);
+            self.send_recalls(
+                *reader,
+                &Vec::from_iter(idle.iter().map(|one| recall_of(*one, false, true))),
+            );
+            recalled.extend(idle.into_iter().map(|inode| (*reader, inode)));
+        }
+        recalled
     }
 
     fn by_reader(

@@ -139,6 +139,7 @@ impl Untracked {
 pub(crate) fn sweep_leases(sessions: &Sessions, now: Duration) {
     let is_open = |session| sessions.table.lock().is_open(session);
     sessions.watchers.lock().retain(is_open);
+    sessions.remotes.lock().retain(is_open);
     // List the holders first, so that a session that opens meanwhile is not taken for ended.
     let mut gone = sessions.leases.lock().holders_to_sweep();
     gone.retain(|session| !is_open(*session));

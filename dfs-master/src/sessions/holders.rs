@@ -88,6 +88,19 @@ impl Holders {
             .map(|one| (one.session, one.granted))
     }
 
+    /// Returns the other inodes of this one's run on which the session has a lease.
+    pub(super) fn beside(
+        &self,
+        inode: InodeId,
+        session: SessionId,
+    ) -> impl Iterator<Item = InodeId> {
+        let first = locate(inode).0 * 64;
+        let is_held = move |other: &InodeId| {
+            *other != inode && self.of(*other).any(|(one, _)| one == session)
+        };
+        (first..=first + 63).map(InodeId).filter(is_held)
+    }
+
     pub(super) fn hold(&mut self, inode: InodeId, session: SessionId, now: Duration) {
         let (run, bit) = locate(inode);
         // Most runs have one holder, and a first push would allocate for four.

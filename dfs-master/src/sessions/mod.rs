@@ -15,6 +15,7 @@ mod leases;
 mod lock_queues;
 pub(crate) mod locks;
 mod recall;
+mod remotes;
 mod state;
 mod table;
 mod trees;

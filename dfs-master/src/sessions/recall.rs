@@ -181,6 +181,7 @@ impl Sessions {
             .map(|one| one.inode)
             .collect();
         let begun = self.leases.lock().begin(session, affected, self.now());
+        let (since, neighbours) = (self.now(), self.recall_neighbours(&begun.recalls));
         let sent = self.recall(&begun.recalls);
         if !sent.is_empty() {
             // A recalled session may be waiting for an earlier change, and need that reply first.
@@ -193,7 +194,11 @@ impl Sessions {
         for (other, number) in sent {
             if begun.writers.contains(&other) {
                 self.wait_until_shared(other, number, None).await;
-            } else if !self.wait_until_heard(other, number).await {
+            } else if self.wait_until_heard(other, number).await {
+                for (_, inode) in neighbours.iter().filter(|(reader, _)| *reader == other) {
+                    self.leases.lock().evict(other, *inode, since);
+                }
+            } else {
                 absent.push(other);
             }
         }

@@ -4,6 +4,7 @@ use super::{
     claim_queues::ClaimQueues,
     leases::{Leases, ReadLease},
     lock_queues::WaitQueues,
+    remotes::Remotes,
     table::SessionTable,
     watchers::Watchers,
 };
@@ -43,6 +44,8 @@ pub struct Sessions {
     pub leases: Mutex<Leases>,
     /// The subscriptions of mounts with watchers.
     pub(crate) watchers: Mutex<Watchers>,
+    /// The distances that sessions have reported.
+    pub(crate) remotes: Mutex<Remotes>,
     /// Locked after `table`.
     pub(super) flushes: Mutex<FlushReports>,
     /// Notified when a change sends recalls, or ends and releases its hold on leases.
@@ -99,6 +102,7 @@ impl Sessions {
             table: Mutex::new(table),
             leases: Mutex::new(leases),
             watchers: Mutex::default(),
+            remotes: Mutex::default(),
             flushes: Mutex::default(),
             change_progress: Notify::new(),
             claim_queues: ClaimQueues::default(),

@@ -70,7 +70,7 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
         (HistoryChange::Snapshot, _) => take(txn, now, false)?,
         (HistoryChange::Space(change), _) => space::apply(txn, now, change)?,
         (HistoryChange::Pin(change), _) => pins::apply(txn, now, change)?,
-        (HistoryChange::Trash(is_open), _) => trash::set_open(txn, *is_open)?,
+        (HistoryChange::Trash(is_open), _) => trash::set_open(txn, now, *is_open)?,
         (HistoryChange::Index, _) => index::fill(txn)?,
         (HistoryChange::Retain(retention), _) => {
             history.retention = *retention;

@@ -98,6 +98,7 @@ fn counter(which: Counter, key: &[u8], value: &[u8]) -> Verdict {
         Counter::Security => row::<SecurityRow>(key, value),
         Counter::Filesystem => row::<FilesystemRow>(key, value),
         Counter::Numbers => row::<NumbersRow>(key, value),
+        Counter::EpochTimes => row::<crate::tables::rows::EpochTimesRow>(key, value),
         Counter::Epochs => row::<EpochsRow>(key, value),
         Counter::Totals => row::<TotalsRow>(key, value),
         Counter::Position => row::<PositionRow>(key, value),

@@ -15,6 +15,7 @@ use crate::{
         BadReplica, Events, Holdings, LockHeld, LockWish, SessionGrant, SessionHello,
         acquire::{Acquired, Acquisition},
         batch::Deferred,
+        distance::{Distances, EpochTimes, Survey},
         space::{SpaceGrant, SpaceRequest},
         watch::{Notices, Watch},
     },
@@ -192,4 +193,13 @@ pub trait Master {
     /// Returns the changes for the session's watchers, without waiting. After `None`, the client must
     /// subscribe again. Needs revision 11.
     async fn watch(session: SessionId, request: Watch) -> Result<Option<Notices>, FsError>;
+
+    /// Lists directories. It omits the inodes that it cannot lease at once. Needs revision 11.
+    async fn survey(session: SessionId, request: Survey) -> Result<Logged<Vec<Acquired>>, FsError>;
+
+    /// Replaces the session's distances. Needs revision 11.
+    async fn distances(session: SessionId, distances: Distances) -> Result<Logged<()>, FsError>;
+
+    /// Returns the tags for a disk cache. Needs revision 11.
+    async fn epoch_times(session: SessionId) -> Result<Logged<EpochTimes>, FsError>;
 }

@@ -2,6 +2,7 @@
 
 pub mod acquire;
 pub mod batch;
+pub mod distance;
 pub mod late;
 pub mod locks;
 pub mod space;

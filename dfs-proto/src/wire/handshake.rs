@@ -49,6 +49,8 @@ pub const DISKS_REVISION: u8 = 11;
 pub const TRASH_REVISION: u8 = 11;
 /// The first revision with watches, whiteouts and opens by name.
 pub const WATCH_REVISION: u8 = 11;
+/// The first revision with surveys, distances and the times of epochs.
+pub const DISTANCE_REVISION: u8 = 11;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

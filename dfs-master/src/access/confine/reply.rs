@@ -47,7 +47,7 @@ impl Reply<'_> {
             To::Batch(result) => {
                 self.logged(result, |all| all.iter_mut().for_each(|one| self.attr(one)))
             }
-            To::Acquire(result) => self.logged(result, |all| {
+            To::Acquire(result) | To::Survey(result) => self.logged(result, |all| {
                 all.iter_mut().for_each(|one| self.acquired(one))
             }),
             To::Holdings(result) => self.logged(result, |page| {
@@ -76,6 +76,8 @@ impl Reply<'_> {
             | To::AwaitLock(Err(error)) => bounds.outward_error(error),
             To::AwaitLock(Ok(_))
             | To::Watch(_)
+            | To::Distances(_)
+            | To::EpochTimes(_)
             | To::Late(Ok(_))
             | To::ReportBad(_)
             | To::Committed(_)

@@ -11,6 +11,7 @@ use dfs_proto::{
     service::{MasterRequest, Rights},
     session::{
         acquire::{Acquisition, Intent},
+        distance::Survey,
         space::SpaceRequest,
         watch::{ADDED_MAX, Watch},
     },
@@ -60,6 +61,8 @@ impl Bounds<'_> {
             | Call::Confirm { .. }
             | Call::DescribeMount { .. }
             | Call::Pin { .. }
+            | Call::Distances { .. }
+            | Call::EpochTimes { .. }
             | Call::ShortenLeases { .. }
             | Call::Holdings { .. } => {
                 return Ok(None);
@@ -83,6 +86,7 @@ impl Bounds<'_> {
                 self.inward(&mut request.base);
                 return super::admin::limit(self, &mut request.asker).map(|()| None);
             }
+            Call::Survey { request, .. } => return Ok(self.admit_survey(request)),
             Call::Watch { request, .. } => return Ok(self.admit_watch(request)),
             Call::Late { session, late } => return self.admit_late(*session, late).map(|()| None),
             Call::Acquire { request, .. } => return self.admit_acquisition(request).map(|()| None),
@@ -143,6 +147,16 @@ impl Bounds<'_> {
             Intent::Read => Ok(()),
             Intent::Change => self.check_writable(),
         }
+    }
+
+    /// The survey itself omits the directories beyond these bounds. Returns no subject.
+    fn admit_survey(self, request: &mut Survey) -> Option<InodeId> {
+        (request.root, request.squash) = (self.root(), self.rights.squash);
+        request
+            .directories
+            .iter_mut()
+            .for_each(|inode| self.inward(inode));
+        None
     }
 
     /// Omits foreign inodes, and missing ones alike. Returns no subject.

@@ -138,7 +138,7 @@ impl Leader {
         Ok(row.is_some_and(|row| row.kind == FileKind::File && row.opens > own))
     }
 
-    fn may_acquire(
+    pub(in crate::service) fn may_acquire(
         &self,
         session: SessionId,
         changes: bool,

@@ -1,6 +1,6 @@
 //! The rules by which an acquisition gets leases. It takes nothing that another session is using.
 
-use super::{Leases, ReadLease};
+use super::{Leases, NO_SESSION, ReadLease};
 use dfs_proto::id::{InodeId, SessionId};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -61,6 +61,19 @@ impl Leases {
         self.readers
             .of(inode)
             .any(|(one, granted)| one != session && granted >= since)
+    }
+
+    /// The inodes near this one that `reader` has leased, and that no session writes or changes.
+    pub(crate) fn idle_beside(
+        &self,
+        reader: SessionId,
+        inode: InodeId,
+        now: Duration,
+    ) -> Vec<InodeId> {
+        let beside = self.readers.beside(inode, reader);
+        beside
+            .filter(|other| self.is_calm(NO_SESSION, *other, now))
+            .collect()
     }
 
     /// Ends a recalled read lease, unless it was granted again at `since` or later.

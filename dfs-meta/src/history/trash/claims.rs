@@ -9,7 +9,7 @@ use crate::{
     tables::{
         damage::Damage,
         past::Past,
-        rows::{Claim, DirentRow, HistoryRow, InodeRow, TrashRow},
+        rows::{Claim, DirentRow, EpochTimesRow, HistoryRow, InodeRow, NumbersRow, TrashRow},
         txn::{Rows, Txn},
     },
 };
@@ -31,8 +31,16 @@ pub fn row(read: &impl Rows) -> Result<TrashRow, Damage> {
     Ok(read.row(())?.unwrap_or_default())
 }
 
-/// Opens or closes the trash. Closing empties it.
-pub(in crate::history) fn set_open(txn: &mut Txn<'_>, is_open: bool) -> Result<(), Damage> {
+/// Opens or closes the trash. Closing empties it. The first call begins format level 9.
+pub(in crate::history) fn set_open(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    is_open: bool,
+) -> Result<(), Damage> {
+    if !txn.has::<EpochTimesRow>(())? {
+        let epoch = txn.row::<NumbersRow>(())?.unwrap_or_default().epoch;
+        txn.put((), &EpochTimesRow(vec![(epoch, now)]));
+    }
     let kept = Some(row(txn)?).filter(|_| is_open).unwrap_or_default();
     txn.put((), &TrashRow { is_open, ..kept });
     Ok(())

@@ -59,6 +59,8 @@ pub enum Counter {
     Trash,
     /// `C O`: the options and the upkeep of off-site backups.
     Offsite,
+    /// `C E`: a time in each recent epoch.
+    EpochTimes,
 }
 
 impl Counter {
@@ -92,6 +94,7 @@ impl Counter {
             Counter::Index => b'x',
             Counter::Trash => b'T',
             Counter::Offsite => b'O',
+            Counter::EpochTimes => b'E',
         }
     }
 
@@ -125,6 +128,7 @@ impl Counter {
             b'x' => Counter::Index,
             b'T' => Counter::Trash,
             b'O' => Counter::Offsite,
+            b'E' => Counter::EpochTimes,
             _ => return None,
         })
     }

@@ -43,6 +43,19 @@ impl EpochsRow {
     }
 }
 
+/// A time in each recent epoch, in ascending order. The row needs format level 9.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct EpochTimesRow(pub Vec<(u64, Timestamp)>);
+
+impl EpochTimesRow {
+    /// Records the start of an epoch.
+    pub fn begin(&mut self, epoch: u64, now: Timestamp) {
+        self.0
+            .drain(..(self.0.len() + 1).saturating_sub(EPOCHS_MAX));
+        self.0.push((epoch, now));
+    }
+}
+
 /// The recent chapters of a group's history, in ascending order (M16).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ChaptersRow(pub Vec<Chapter>);
@@ -116,6 +129,7 @@ pub(super) use counter;
 
 counter!(FilesystemRow, Filesystem, "file system");
 counter!(NumbersRow, Numbers, "numbers");
+counter!(EpochTimesRow, EpochTimes, "times of epochs");
 counter!(EpochsRow, Epochs, "epochs");
 counter!(ChaptersRow, Chapters, "chapters");
 counter!(BoundedRow, Bounded, "bounded commands");

@@ -25,8 +25,8 @@ pub use block::{
 };
 pub use cold::{ColdRow, DeclinedRow, Shard, SpareRow, StripeRow};
 pub use counter::{
-    BoundedRow, ChaptersRow, EpochsRow, FilesystemRow, KeyNumberRow, NumbersRow, PositionRow,
-    RecoveredRow, ReservedInodesRow, TotalsRow,
+    BoundedRow, ChaptersRow, EpochTimesRow, EpochsRow, FilesystemRow, KeyNumberRow, NumbersRow,
+    PositionRow, RecoveredRow, ReservedInodesRow, TotalsRow,
 };
 pub use dirent::{DirentRow, ListingRow};
 pub use extent::{ExtentId, ExtentRow, TrimRow, UseId, UseRow};

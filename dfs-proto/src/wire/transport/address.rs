@@ -16,6 +16,17 @@ pub enum Address {
 }
 
 impl Address {
+    /// Whether the address is reachable only from the same machine.
+    pub fn is_local(&self) -> bool {
+        let Address::Tcp(at) = self else {
+            return true;
+        };
+        let host = at.rsplit_once(':').map_or(at.as_str(), |(host, _)| host);
+        let host = host.trim_matches(['[', ']']);
+        let ip = host.parse::<std::net::IpAddr>();
+        ip.map_or(host == "localhost", |ip| ip.is_loopback())
+    }
+
     /// The leader, through the master at this address.
     pub fn relayed(&self) -> Address {
         Address::Relayed(Box::new(self.clone()))

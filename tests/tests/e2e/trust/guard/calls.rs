@@ -6,7 +6,7 @@
 use super::fake::{heartbeat, registration};
 use crate::trust::world::hello;
 use bytes::Bytes;
-use dfs_proto::session::watch::Watch;
+use dfs_proto::session::{distance::Survey, watch::Watch};
 use dfs_proto::{
     block::Capability,
     change::{Change, Ticket},
@@ -94,6 +94,9 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] Past { session, request: PastRequest { asker: Asker::privileged(), knows_groups: true, base: InodeId::ROOT, snapshot: 0, query: PastQuery::Snapshots } }
         [Client] Pin { session, snapshots: vec![] }
         [Client] Watch { session, request: Watch { number: 0, since: dfs_proto::time::Timestamp::EPOCH, added: vec![], added_since: None, removed: vec![], root: InodeId::ROOT } }
+        [Client] Survey { session, request: Survey { directories: vec![], descends: false, root: inode, squash: false } }
+        [Client] Distances { session, distances: Default::default() }
+        [Client] EpochTimes { session }
         [Client] Holdings { session, after: InodeId(0) }
         [Client] Acquire { ticket, request }
         [Client] Late { session, late: late(session) }

@@ -11,6 +11,7 @@ use dfs_proto::{
     session::{
         acquire::{Acquired, Acquisition, Intent},
         batch::Deferred,
+        distance::Survey,
     },
     time::Timestamp,
 };
@@ -155,4 +156,54 @@ async fn a_read_only_client_acquires_only_read_leases_in_its_subtree() {
         acquire(&reader, Intent::Change, ROOT, ROOT).await,
         Err(FsError::ReadOnly(_))
     ));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_survey_lists_neither_foreign_directories_nor_those_of_a_squashed_root() {
+    let site = Site::start().await;
+    let (open, closed) = (
+        mkdir(&site.all, site.ann, "open").await,
+        mkdir(&site.all, site.ann, "closed").await,
+    );
+    let (seen, hidden) = (
+        mkdir(&site.all, open, "seen").await,
+        mkdir(&site.all, closed, "hidden").await,
+    );
+    site.all
+        .setattr(
+            closed,
+            SetAttr {
+                mode: Some(0o711),
+                ..SetAttr::default()
+            },
+        )
+        .await
+        .unwrap();
+    let raw = site
+        .raw(
+            &site
+                .world
+                .limited(Rights {
+                    squash: true,
+                    ..below(site.ann)
+                })
+                .await,
+        )
+        .await;
+    let request = Survey {
+        directories: vec![site.bob, site.home, closed, ROOT],
+        descends: true,
+        root: ROOT,
+        squash: false,
+    };
+    let items = raw
+        .master
+        .survey(soon(), raw.ticket().session, request)
+        .await
+        .unwrap()
+        .unwrap()
+        .answer;
+    let has = |inode| items.iter().any(|item| item.attr.inode == inode);
+    assert_eq!([ROOT, seen, closed].map(has), [true; 3]);
+    assert_eq!([site.ann, site.bob, site.home, hidden].map(has), [false; 4]);
 }
