@@ -14,7 +14,7 @@ pub(crate) mod succession;
 
 use crate::tasks::save::Saver;
 use crate::{
-    cache::relatime,
+    cache::{DiskCache, relatime},
     cache_holder::CacheHolder,
     error::Error,
     file::{
@@ -47,6 +47,7 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     fmt,
+    path::Path,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -157,6 +158,19 @@ impl Dfs {
     /// Makes later changes wait for the master again. They still follow the deferred ones.
     pub fn disable_write_behind(&self) {
         self.core.write_behind.store(false, Ordering::Relaxed);
+    }
+
+    /// Also caches the data that is read in up to `bytes` of a local folder. Only the first call counts.
+    pub fn cache_on_disk(&self, folder: &Path, bytes: u64) {
+        self.core
+            .fetcher
+            .disk
+            .get_or_init(|| DiskCache::start(self.core.master.clone(), folder, bytes));
+    }
+
+    /// Whether no minion runs on this machine.
+    pub fn is_remote(&self) -> bool {
+        self.core.minions.are_remote()
     }
 
     /// Returns the client's identity.
@@ -473,6 +487,13 @@ impl Dfs {
         let before = before.map(|(directory, _)| directory);
         if let Some(directory) = &before
             && let Some(listing) = self.listed(directory, after, limit, attrs)
+        {
+            return Ok(listing);
+        }
+        if after == 0
+            && self.survey_after_miss(inode).await
+            && let Some((directory, _)) = self.core.attrs.attr(inode, self.now())
+            && let Some(listing) = self.listed(&directory, after, limit, attrs)
         {
             return Ok(listing);
         }

@@ -4,6 +4,7 @@
 //! All tasks stop with the client.
 
 pub(crate) mod late;
+mod probes;
 pub(crate) mod resume;
 pub(crate) mod save;
 mod send;
@@ -18,7 +19,7 @@ use crate::{
         progress::traffic,
         table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table, scan_interval},
     },
-    link::{Session, Tally},
+    link::Session,
 };
 use dfs_proto::{
     change::{ACCESSES_MAX, Change},
@@ -119,26 +120,12 @@ pub(crate) fn start(
     spawn(async move { window::run(&c, &t).await }.boxed());
     spawn(sync(core.clone()).boxed());
     spawn(return_locks(table.clone()).boxed());
-    spawn(seek_master(core.clone()).boxed());
-    spawn(visit(core.clone()).boxed());
+    spawn(probes::seek_master(core.clone()).boxed());
+    spawn(probes::measure(core.clone()).boxed());
+    spawn(probes::visit(core.clone()).boxed());
     spawn(access(core.clone()).boxed());
     spawn(report(core.clone(), bad).boxed());
     spawn(return_space(core.clone()).boxed());
-}
-
-/// Learns from the minions that a lone master was recovered elsewhere, or has a new address.
-async fn seek_master(core: Arc<Core>) {
-    for turn in (0..=u16::MAX).cycle() {
-        sleep(VISIT_INTERVAL).await;
-        if core.master.may_have_moved()
-            && let Some(address) = core
-                .minions
-                .ask_for_master(turn.into(), VISIT_INTERVAL)
-                .await
-        {
-            core.master.masters().hint(&address);
-        }
-    }
 }
 
 /// Long-polls the master for events, and opens a new session when the current one ends.
@@ -517,33 +504,6 @@ async fn sync(core: Arc<Core>) {
         tick.tick().await;
         if let Ok(session) = core.master.session().await {
             core.blocks.sync_and_report(&session).await;
-        }
-    }
-}
-
-/// Pings ejected minions and logs the hedged-read counters.
-async fn visit(core: Arc<Core>) {
-    let mut tick = interval(VISIT_INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tick.tick().await;
-        core.minions.visit().await;
-        if let Some(tally) = core.minions.news() {
-            let Tally {
-                reads,
-                hedged,
-                won,
-                passed,
-                trials,
-            } = tally;
-            tracing::debug!(
-                reads,
-                hedged,
-                won,
-                passed,
-                trials,
-                "reads of minions so far"
-            );
         }
     }
 }

@@ -3,6 +3,7 @@
 mod accesses;
 mod attrs;
 mod demand;
+mod disk;
 mod evicted;
 mod layout;
 mod listings;
@@ -11,12 +12,15 @@ mod recalls;
 mod runs;
 mod scans;
 pub(crate) mod shared_memory;
+mod surveys;
 
 pub(crate) use accesses::relatime;
 pub(crate) use attrs::Attrs;
 pub(crate) use demand::Demands;
+pub(crate) use disk::DiskCache;
 pub(crate) use layout::{Extents, Part};
 pub(crate) use listings::Listings;
 pub(crate) use negative_cache::NegativeCache;
 pub(crate) use runs::{Run, Runs};
 pub(crate) use scans::Scans;
+pub(crate) use surveys::Surveys;

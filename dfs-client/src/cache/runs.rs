@@ -17,9 +17,9 @@ const SHARDS: u64 = 16;
 /// Verified bytes of a block, contiguous.
 #[derive(Debug)]
 pub(crate) struct Run {
-    start: u32,
+    pub(super) start: u32,
     end: u32,
-    all: Bytes,
+    pub(super) all: Bytes,
 }
 
 impl Run {
@@ -120,6 +120,16 @@ impl Runs {
             return None;
         }
         shard.runs.get(&(block, at)).cloned()
+    }
+
+    /// Drops all runs.
+    pub(crate) fn clear(&self) {
+        for shard in &self.shards {
+            let mut shard = shard.lock();
+            shard.runs.clear();
+            shard.starts.clear();
+            shard.bytes = 0;
+        }
     }
 
     /// Caches a run, replacing a shorter one with the same start.

@@ -105,6 +105,9 @@ async fn missed(core: &Arc<Core>, table: &Arc<Table>, intent: Intent, (directory
     let Ok(only_one) = core.acquiring.clone().try_lock_owned() else {
         return drop(timeout(WAIT_MAX, core.acquiring.lock()).await);
     };
+    if master.is_distant() {
+        core.demand.lock().of(intent).waited(now);
+    }
     let Some((most, previous)) = core.demand.lock().of(intent).missed(directory, now) else {
         return;
     };
@@ -208,7 +211,7 @@ async fn acquire(
 }
 
 /// Caches the attributes, name and entries of a leased inode.
-fn cache(core: &Core, item: &Acquired, source: Source) {
+pub(crate) fn cache(core: &Core, item: &Acquired, source: Source) {
     let (attrs, inode, now) = (&core.attrs, item.attr.inode, core.now());
     if attrs.learn(&item.attr, source, now).is_some() {
         return;

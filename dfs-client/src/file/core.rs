@@ -1,7 +1,7 @@
 //! State shared by all files of a client: connections, caches and the dirty-byte budget.
 
 use crate::{
-    cache::{Attrs, Demands, Listings, NegativeCache, Scans},
+    cache::{Attrs, Demands, Listings, NegativeCache, Scans, Surveys},
     cache_holder::CacheHolder,
     error::Error,
     link::{Master, Minions, Wait, Waits, ask},
@@ -50,6 +50,7 @@ pub(crate) struct Core {
     pub(crate) negative_cache: NegativeCache,
     pub(crate) listings: Listings,
     pub(crate) scans: Mutex<Scans>,
+    pub(crate) surveys: Mutex<Surveys>,
     /// Held shared by cache grants and exclusively by recalls. Granted data thus reaches the cache
     /// holder before its invalidation.
     pub(crate) gate: RwLock<()>,
@@ -127,6 +128,7 @@ impl Core {
             negative_cache: NegativeCache::new(master.lease.clone()),
             listings: Listings::new(master.lease.clone()),
             scans: Mutex::default(),
+            surveys: Mutex::default(),
             gate: RwLock::default(),
             cache_holder,
             fetcher: Arc::new(fetcher),

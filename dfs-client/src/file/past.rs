@@ -59,7 +59,9 @@ impl PastFile {
     pub(crate) async fn open(core: &Arc<Core>, request: PastRequest) -> Result<PastFile, Error> {
         let View { attr, content } = view(core, &request, PastQuery::Open).await?;
         Ok(PastFile {
-            window: Mutex::new(Window::new(core.settings.read_ahead_bytes)),
+            window: Mutex::new(
+                Window::new(core.settings.read_ahead_bytes).across(core.minions.are_remote()),
+            ),
             content: Mutex::new(Content::of(content)),
             core: core.clone(),
             request,

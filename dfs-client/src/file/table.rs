@@ -263,7 +263,13 @@ impl Table {
                     break;
                 }
                 kept.pop_lru();
-                if idle {
+                let is_dear = kept.len() < KEPT_MAX
+                    && core.master.is_distant()
+                    && is_worth_keeping(core, inode);
+                if idle && is_dear && !files[&inode].state.lock().lease.is_usable() {
+                    // No reader waits for a file without a write lease.
+                    kept.put(inode, now);
+                } else if idle {
                     closing.insert(inode);
                     gone.extend(files.remove(&inode));
                 }

@@ -70,7 +70,7 @@ impl OpenFile {
         (file, seen): (Arc<File>, u64),
         id: u64,
     ) -> Arc<OpenFile> {
-        let window = Window::new(core.settings.read_ahead_bytes);
+        let window = Window::new(core.settings.read_ahead_bytes).across(core.minions.are_remote());
         Arc::new(OpenFile {
             losses: Mutex::new(Observer::opened_at(core.now())),
             core,

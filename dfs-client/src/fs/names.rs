@@ -3,6 +3,7 @@
 mod make;
 mod prefetch;
 mod rename;
+mod survey;
 mod xattr;
 
 use crate::{
@@ -61,6 +62,11 @@ impl Dfs {
     /// Looks up `name` in `parent`.
     pub async fn lookup(&self, parent: InodeId, name: &Name) -> Result<Attr, Error> {
         if let Some(answer) = self.try_lookup(parent, name) {
+            return answer;
+        }
+        if self.survey_after_miss(parent).await
+            && let Some(answer) = self.try_lookup(parent, name)
+        {
             return answer;
         }
         let master = &self.core.master;

@@ -21,6 +21,9 @@ pub(crate) const AT_ONCE: Duration = Duration::from_secs(1);
 /// The in-flight limit while there is no estimate.
 const UNKNOWN_BYTES: u64 = 8 << 20;
 
+/// The bytes in a millisecond while there is no estimate: half a gigabit.
+const ASSUMED_RATE: u64 = 64 << 10;
+
 /// The queueing delay from which the link counts as congested.
 const CONGESTED: Duration = Duration::from_millis(200);
 
@@ -74,6 +77,14 @@ impl Flow {
         let known = self.bytes > 0 && self.time >= MEMORY_MIN;
         let within = u128::from(self.bytes) * time.as_micros() / self.time.as_micros().max(1);
         known.then(|| u64::try_from(within).unwrap_or(u64::MAX))
+    }
+
+    /// The estimated time until the bytes in flight have arrived.
+    pub(crate) fn delay(&self) -> Duration {
+        let rate = self
+            .within(Duration::from_millis(1))
+            .unwrap_or(ASSUMED_RATE);
+        Duration::from_millis(self.in_flight / rate.max(1))
     }
 
     /// Whether a further transfer would wait behind the bytes in flight.

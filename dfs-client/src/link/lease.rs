@@ -53,13 +53,16 @@ fn nanos(time: Duration) -> u64 {
 }
 
 impl Lease {
-    /// Returns how much longer the cache may be used; zero if expired or suspended.
+    /// Returns how much longer the cache may be used; zero if expired, suspended or behind its recalls.
     pub(crate) fn left(&self, now: Duration) -> Duration {
         let now = nanos(now);
-        if now < self.suspended.load(Ordering::Acquire) {
+        // The expiry comes first: a renewal follows the note of its missed events.
+        let until = self.until.load(Ordering::Acquire);
+        if now < self.suspended.load(Ordering::Acquire) || self.missed.load(Ordering::Acquire) != 0
+        {
             return Duration::ZERO;
         }
-        Duration::from_nanos(self.until.load(Ordering::Acquire).saturating_sub(now))
+        Duration::from_nanos(until.saturating_sub(now))
     }
 
     /// Whether the renewals so far expire by this time.
@@ -67,10 +70,12 @@ impl Lease {
         self.until.load(Ordering::Acquire) <= nanos(time)
     }
 
-    /// Applies an acknowledged renewal that was sent at `sent`. Invalidates the cache if the lease
-    /// had lapsed.
+    /// Applies an acknowledged renewal that was sent at `sent`. The cache survives a gap, because the
+    /// master queues every recall. It does not survive a suspension.
     pub(crate) fn renew(&self, sent: Duration, term: Duration, now: Duration) {
-        if self.left(now).is_zero() {
+        if nanos(now).min(self.until.load(Ordering::Acquire))
+            <= self.suspended.load(Ordering::Acquire)
+        {
             self.forget_all();
         }
         self.until.fetch_max(nanos(sent + term), Ordering::AcqRel);
@@ -80,7 +85,7 @@ impl Lease {
     pub(crate) fn note_events(&self, reply: &Events, now: Duration) {
         if reply.events.is_empty() {
             self.missed.store(0, Ordering::Release);
-        } else if self.left(now).is_zero() {
+        } else if self.ends_by(now) {
             self.missed.store(reply.last, Ordering::Release);
         }
     }
@@ -94,7 +99,7 @@ impl Lease {
 
     /// Whether no change of another client has passed a recall of this one.
     pub(crate) fn is_unbroken(&self, now: Duration) -> bool {
-        !self.left(now).is_zero() && self.missed.load(Ordering::Acquire) == 0
+        !self.left(now).is_zero()
     }
 
     /// Disables caching until `until`, because a change by this client may still apply without a
@@ -153,15 +158,23 @@ mod tests {
     }
 
     #[test]
-    fn a_lapse_of_the_lease_invalidates_the_cache() {
+    fn a_gap_suspends_the_cache_until_its_events_are_processed() {
         let lease = Lease::default();
         lease.renew(at(1), at(8), at(1));
         let before = lease.stamp();
-        lease.renew(at(5), at(8), at(7));
-        assert!(lease.keeps(before));
+        let reply = Events {
+            last: 7,
+            synced_index: 0,
+            now: dfs_proto::time::Timestamp::EPOCH,
+            events: vec![dfs_proto::session::Event::ReturnSpace],
+        };
+        lease.note_events(&reply, at(14));
         lease.renew(at(14), at(8), at(14));
-        assert!(!lease.keeps(before));
-        assert!(lease.keeps(lease.stamp()));
+        lease.note_heard(6);
+        assert_eq!(lease.left(at(14)), Duration::ZERO);
+        lease.note_heard(7);
+        assert_eq!(lease.left(at(14)), at(8));
+        assert!(lease.keeps(before));
     }
 
     #[test]

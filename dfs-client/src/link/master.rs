@@ -4,6 +4,7 @@
 mod best_effort;
 mod change;
 mod clock;
+mod distance;
 mod drain;
 mod group;
 mod notices;
@@ -36,8 +37,7 @@ use dfs_proto::{
     timing::Timing,
     view::View,
     wire::{
-        Address, DialError, Keyring, Masters, Pool, PoolSettings, Remembered, Renewer, Revised,
-        unless_silent, within,
+        DialError, Keyring, Masters, Pool, PoolSettings, Renewer, Revised, unless_silent, within,
     },
 };
 use parking_lot::{Mutex, RwLock};
@@ -84,6 +84,7 @@ pub(crate) struct Master {
     pub(crate) activity: Mutex<Option<Weak<dyn ActivitySource>>>,
     pool: Pool<Revised<MasterClient>>,
     masters: Masters,
+    distance: distance::Distance,
     settings: Arc<Settings>,
     clock: Arc<dyn Clock>,
     /// Current waits, for diagnostics.
@@ -132,15 +133,6 @@ enum Lane {
     Events,
 }
 
-/// Polls these masters, and those that an earlier process of this identity has learned.
-fn follow(settings: &PoolSettings, configured: Vec<Address>) -> Masters {
-    let identity = Vec::from_iter(settings.keyring.folder());
-    let ours = settings.keyring.credentials().map(|own| own.filesystem());
-    let remembered = Remembered::find(&configured, &identity);
-    let remembered = remembered.filter(|group| ours.is_none_or(|ours| ours == group.filesystem.0));
-    Masters::follow(settings.clone(), configured, remembered)
-}
-
 impl Master {
     pub(crate) fn new(
         settings: Arc<Settings>,
@@ -171,7 +163,8 @@ impl Master {
         Ok(Master {
             lease: Arc::default(),
             activity: Mutex::default(),
-            masters: follow(pool.settings(), addresses),
+            distance: distance::Distance::default(),
+            masters: group::follow(pool.settings(), addresses),
             pool,
             settings,
             clock,
@@ -280,6 +273,7 @@ impl Master {
         // Leases do not carry over from an earlier session.
         self.lease.forget_all();
         self.is_denied.send_replace(false);
+        self.lease.note_heard(u64::MAX);
         self.heard.store(0, Ordering::Release);
         *self.withheld.lock() = None;
         let unsynced = self.lost.begin(session.id, self.clock.monotonic());

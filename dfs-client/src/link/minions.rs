@@ -4,6 +4,7 @@
 //! falls silent: a transfer may take any time, and the minion limits its own work.
 
 mod cuts;
+mod distances;
 mod flows;
 mod lags;
 mod reads;
@@ -161,6 +162,7 @@ pub(crate) struct Minions {
     reported: Mutex<Tally>,
     inbound: Mutex<Flow>,
     cuts: cuts::Cuts,
+    distances: distances::Distances,
     appends: Mutex<stalls::Appends>,
     /// See [`Minions::moved`].
     moved: AtomicU64,
@@ -192,6 +194,7 @@ impl Minions {
             budget: Mutex::default(),
             counts: Counts::default(),
             cuts: cuts::Cuts::default(),
+            distances: distances::Distances::default(),
             reported: Mutex::default(),
             inbound: Mutex::default(),
             appends: Mutex::default(),
@@ -236,6 +239,7 @@ impl Minions {
             };
             peers.insert(peer.entry.minion, peer);
         }
+        self.distances.note_roster(&peers);
     }
 
     /// Asks one minion, in turns, for the address of a moved master.

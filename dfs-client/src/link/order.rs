@@ -23,6 +23,8 @@ pub(crate) struct Standing {
     pub(crate) late: bool,
     /// The minion runs on this machine.
     pub(crate) near: bool,
+    /// The minion is much farther than the nearest one.
+    pub(crate) far: bool,
     /// A hash of minion and block. It spreads blocks stably over equal minions, so their caches
     /// stay warm. A local minion has one value for all blocks.
     pub(crate) share: u64,
@@ -38,6 +40,7 @@ pub(crate) fn order(standings: &mut [Standing]) {
             s.late,
             s.state != State::Healthy,
             !s.near,
+            s.far,
             Reverse(s.share),
             s.minion,
         )
@@ -55,6 +58,7 @@ mod tests {
             state,
             late: false,
             near: false,
+            far: false,
             share: u64::from(minion),
         }
     }
@@ -80,12 +84,13 @@ mod tests {
 
     fn standing() -> impl Strategy<Value = Standing> {
         let states = vec![State::Healthy, State::Slow, State::Ejected, State::Suspect];
-        let inputs = (prop::sample::select(states), any::<[bool; 2]>(), 0u64..4);
-        inputs.prop_map(|(state, [late, near], share)| Standing {
+        let inputs = (prop::sample::select(states), any::<[bool; 3]>(), 0u64..4);
+        inputs.prop_map(|(state, [late, near, far], share)| Standing {
             minion: MinionId(0),
             state,
             late,
             near,
+            far,
             share,
         })
     }
@@ -98,6 +103,7 @@ mod tests {
                 s.late,
                 s.state > State::Healthy,
                 !s.near,
+                s.far,
             ]
         };
         for (one, other) in bad(one).into_iter().zip(bad(other)) {

@@ -8,7 +8,7 @@ use super::{
     loans::{LOAN_READ_BYTES_MAX, Loans},
 };
 use crate::{
-    cache::{Run, Runs},
+    cache::{DiskCache, Run, Runs},
     link::{Failure, MinionFailure, Minions},
 };
 use bytes::{Bytes, BytesMut};
@@ -22,7 +22,10 @@ use futures::{
     future::{BoxFuture, Shared, join_all},
 };
 use parking_lot::Mutex;
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+};
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, mpsc, oneshot},
@@ -66,6 +69,7 @@ struct Flight {
 pub(crate) struct Fetcher {
     minions: Arc<Minions>,
     runs: Runs,
+    pub(crate) disk: OnceLock<DiskCache>,
     loans: Arc<Loans>,
     flights: Mutex<HashMap<BlockId, Vec<Flight>>>,
     ahead: Arc<Semaphore>,
@@ -87,6 +91,7 @@ impl Fetcher {
             minions,
             runs: Runs::new(cache_bytes.saturating_sub(ahead).max(cache_bytes / 2)),
             loans: Arc::default(),
+            disk: OnceLock::new(),
             flights: Mutex::default(),
             ahead: Arc::new(Semaphore::new(AHEAD_BYTES_MAX)),
             bad,
@@ -98,6 +103,11 @@ impl Fetcher {
     pub(crate) fn cached(&self, block: BlockId, start: u32, end: u32) -> Option<Bytes> {
         let run = self.runs.get(block, start, end)?;
         Some(run.slice(start, end))
+    }
+
+    /// Empties the memory, because a restored cluster may reuse block ids.
+    pub(crate) fn forget_all(&self) {
+        self.runs.clear();
     }
 
     /// Caches the `content` of a whole file, which this client has just stored in `extents`.
@@ -233,7 +243,10 @@ impl Fetcher {
         }
         let (fetcher, place) = (self.clone(), place.clone());
         task::spawn_on(&self.runtime, async move {
-            let results = fetcher.fetch_parts(&place, &parts).await;
+            let results = match fetcher.disk.get() {
+                Some(disk) => Box::pin(fetcher.fetch_through(disk, &place, &parts)).await,
+                None => fetcher.fetch_parts(&place, &parts).await,
+            };
             for ((unit, (sender, _room)), fetched) in parts.into_iter().zip(senders).zip(results) {
                 let fetched = fetched.map(Arc::new);
                 if let Ok(run) = &fetched {
@@ -245,6 +258,28 @@ impl Fetcher {
             }
         });
         all
+    }
+
+    /// Like [`Fetcher::fetch_parts`], for the parts that the disk cache lacks.
+    async fn fetch_through(
+        &self,
+        disk: &DiskCache,
+        place: &BlockPlace,
+        parts: &[(u32, u32)],
+    ) -> Vec<Result<Run, Unread>> {
+        let Some(key) = disk.key(place.block).await else {
+            return self.fetch_parts(place, parts).await;
+        };
+        let cached = join_all(parts.iter().map(|part| disk.get(key, *part))).await;
+        let missing = parts.iter().zip(&cached).filter(|(_, run)| run.is_none());
+        let missing = Vec::from_iter(missing.map(|(part, _)| *part));
+        let fetched = self.fetch_parts(place, &missing).await;
+        fetched.iter().flatten().for_each(|run| disk.put(key, run));
+        let mut fetched = fetched.into_iter();
+        cached
+            .into_iter()
+            .filter_map(|run| run.map(Ok).or_else(|| fetched.next()))
+            .collect()
     }
 
     /// Fetches parts together. After a failure each gets its own request, since each replica may

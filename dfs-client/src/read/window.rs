@@ -8,6 +8,9 @@ use dfs_proto::extent::FileRange;
 /// The first window, in bytes.
 pub(crate) const FIRST_BYTES: u64 = 1 << 20;
 
+/// The bytes after a jump from which a reader across a network counts as a stream.
+const STREAM_BYTES_MIN: u64 = 3 << 19;
+
 /// A step forwards or backwards by at most this many bytes is no jump.
 const TOLERANCE_BYTES: u64 = 2 << 20;
 
@@ -21,6 +24,8 @@ pub(crate) struct Window {
     /// The end of the range already requested.
     asked: u64,
     bytes_max: u64,
+    /// Across a network, the offset of the last jump. The window is then at most the bytes read since.
+    jumped_to: Option<u64>,
 }
 
 impl Window {
@@ -31,6 +36,15 @@ impl Window {
             bytes: 0,
             asked: 0,
             bytes_max,
+            jumped_to: None,
+        }
+    }
+
+    /// Makes the window follow the bytes read, if wasted ones would cross a network.
+    pub(crate) fn across(self, is_remote: bool) -> Window {
+        Window {
+            jumped_to: is_remote.then_some(0),
+            ..self
         }
     }
 
@@ -47,10 +61,18 @@ impl Window {
         if !goes_on {
             self.next = read.end;
             self.bytes = 0;
+            self.jumped_to = self.jumped_to.and(Some(read.start));
             self.asked = read.end;
             return None;
         }
         self.next = self.next.max(read.end);
+        let run = self
+            .jumped_to
+            .map_or(u64::MAX, |start| self.next.saturating_sub(start));
+        // The kernel's read-ahead makes a short run look longer.
+        if self.jumped_to > Some(0) && run < STREAM_BYTES_MIN {
+            return None;
+        }
         if self.bytes == 0 {
             // One read at the start of the file opens the window. After a jump, it takes a second,
             // sequential read.
@@ -58,7 +80,7 @@ impl Window {
             self.asked = read.start;
         }
         // Ask again once half the window was used up, so that requests stay large.
-        let bytes = self.bytes.min(reach.max(FIRST_BYTES));
+        let bytes = self.bytes.min(reach.min(run).max(FIRST_BYTES));
         let left = self.asked.saturating_sub(self.next);
         if left > bytes / 2 {
             return None;
@@ -113,6 +135,22 @@ mod tests {
             }
             prop_assert_eq!(asked, size);
         }
+    }
+
+    #[test]
+    fn across_a_network_a_run_fetches_ahead_at_most_its_own_length() {
+        let (mut window, start, mut asked) = (Window::new(MAX).across(true), 50 << 20, 0);
+        for run in (1..100).map(|reads| reads << 17) {
+            if let Some(ahead) = window.read(
+                FileRange::of(start + run - (1 << 17), 1 << 17),
+                1 << 30,
+                u64::MAX,
+            ) {
+                asked = ahead.end - start;
+                assert!(run > 1 << 20 && asked <= 2 * run, "{asked} after {run}");
+            }
+        }
+        assert!(asked > 16 << 20);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use super::late::learn_places;
 use crate::{
+    cache::DiskCache,
     error::Error,
     file::{File, core::Core, table::Table},
     link::{Reply, Session},
@@ -32,6 +33,11 @@ pub(super) async fn next_session(core: &Core, table: &Table, ended: &Session) ->
             // A revoked client gets no session, so its open files must not wait for one.
             collect(core, table, ended, core.master.backlog.round());
             table.all().iter().for_each(|file| drop_file(table, file));
+            core.fetcher
+                .disk
+                .get()
+                .into_iter()
+                .for_each(DiskCache::erase);
             core.master.is_denied.send_replace(true);
         }
         logged = Some(error);
@@ -42,6 +48,7 @@ pub(super) async fn next_session(core: &Core, table: &Table, ended: &Session) ->
         .into_iter()
         .filter(|file| file.session().id != session.id);
     earlier.for_each(|file| file.doubt_unsynced());
+    core.fetcher.forget_all();
     core.blocks.forget_all_but(&session);
     session
 }

@@ -392,6 +392,7 @@ impl Blocks {
                 avoid: avoid.clone(),
                 near,
             };
+            self.master.report_distances(self.minions.far()).await;
             let placed = self.master.change(session, change).await;
             let is_starved = matches!(placed, Err(Error::Refused(_)));
             self.is_starved.store(is_starved, Ordering::Relaxed);

@@ -9,7 +9,10 @@ use dfs_proto::{
     error::FsError,
     id::COUNTER_BITS,
     service::MasterClient,
-    wire::{DialError, GROUP_REVISION, Masters, Revised, SHARING_REVISION, Target, within},
+    wire::{
+        Address, DialError, GROUP_REVISION, Masters, PoolSettings, Remembered, Revised,
+        SHARING_REVISION, Target, within,
+    },
 };
 use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 use tarpc::{client::RpcError, context::Context};
@@ -20,6 +23,15 @@ const SHORTEN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A lost packet on a distant link delays a renewal for this long beyond the lease.
 const LATE_RENEWAL: Duration = Duration::from_secs(2);
+
+/// Polls these masters, and those that an earlier process of this identity has learned.
+pub(super) fn follow(settings: &PoolSettings, configured: Vec<Address>) -> Masters {
+    let identity = Vec::from_iter(settings.keyring.folder());
+    let ours = settings.keyring.credentials().map(|own| own.filesystem());
+    let remembered = Remembered::find(&configured, &identity);
+    let remembered = remembered.filter(|group| ours.is_none_or(|ours| ours == group.filesystem.0));
+    Masters::follow(settings.clone(), configured, remembered)
+}
 
 impl Master {
     pub(crate) fn masters(&self) -> &Masters {
@@ -50,6 +62,7 @@ impl Master {
     ) -> Result<(Target, Revised<MasterClient>), DialError> {
         loop {
             let target = self.masters.target().await?;
+            self.distance.note_addresses(&target.addresses);
             let dialing = async {
                 match lane {
                     Lane::Requests => {
@@ -96,7 +109,10 @@ impl Master {
         // The lease comes first: a successor's renewal follows the acknowledgement.
         let is_leased = !self.lease.left(self.clock.monotonic()).is_zero();
         let latest = [&self.heard, &self.seen_index].map(|one| one.load(Ordering::Acquire));
+        let sent = self.clock.monotonic();
         let reply = query.await?;
+        self.distance
+            .sample(self.clock.monotonic().saturating_sub(sent));
         // A refusal is confirmed, and a reply without a position describes no file.
         let epoch = reply
             .as_ref()

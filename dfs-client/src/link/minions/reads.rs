@@ -51,6 +51,7 @@ impl Minions {
         let (now, read) = (self.clock.monotonic(), Signal::read(bytes));
         Counts::count(&self.counts.reads);
         self.budget.lock().earn();
+        let far = self.far();
         let peers = self.peers.read();
         let medians = medians(&peers, &place.replicas, read, now);
         let standing = |minion: &MinionId| {
@@ -65,6 +66,7 @@ impl Minions {
                 state,
                 late: peer.is_none_or(|p| p.entry.liveness != Liveness::Alive),
                 near,
+                far: far.contains(minion),
                 share: share(*minion, place.block, near),
             }
         };
@@ -88,7 +90,11 @@ impl Minions {
         let peers = self.peers.read();
         let p95 = |m: &MinionId| peers.get(m)?.health.lock().latencies.p95(now, read);
         let others = place.replicas.iter().filter(|other| **other != minion);
-        let late = patience(p95(&minion), others.filter_map(p95));
+        let mut late = patience(p95(&minion), others.filter_map(p95));
+        if self.are_remote() {
+            // The reply may be the last of those that share the client's link.
+            late = (late + self.inbound.lock().delay()).min(PATIENCE_MAX);
+        }
         let silent = silence(late);
         Patience { late, silent }
     }

@@ -1,0 +1,172 @@
+//! The disk cache of block data. One thread does its I/O, and any failure or delay is a miss.
+
+mod folder;
+
+use super::Run;
+use crate::link::Master;
+use dfs_proto::{id::BlockId, session::distance::EpochTimes};
+use folder::{Folder, Tagged};
+use std::{
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+        mpsc::{self, Receiver, RecvTimeoutError, SyncSender},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::{Mutex, Semaphore, oneshot},
+    time::{Instant, timeout},
+};
+
+/// The most jobs, and the most bytes, that wait for the disk.
+const JOBS_MAX: usize = 4096;
+const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
+
+/// A slower read is a miss, and so are all until the disk has completed it.
+const READ_MAX: Duration = Duration::from_secs(2);
+
+/// The pause after a failure to open the folder, or to learn the tags.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause after which an idle cache removes its old files.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+
+type Job = Box<dyn FnOnce(&mut Folder) -> io::Result<()> + Send>;
+
+/// A block with its tag, and the lease's stamp under which that tag holds.
+#[derive(Clone, Copy)]
+pub(crate) struct Key(Tagged, u64);
+
+#[derive(Default)]
+struct Tags {
+    times: EpochTimes,
+    stamp: u64,
+    retry_at: Option<Instant>,
+}
+
+/// The handle of the cache. Its drop ends the thread.
+pub(crate) struct DiskCache {
+    master: Arc<Master>,
+    tags: Mutex<Tags>,
+    jobs: SyncSender<Job>,
+    unwritten: Arc<Semaphore>,
+    is_stuck: Arc<AtomicBool>,
+}
+
+impl DiskCache {
+    pub(crate) fn start(master: Arc<Master>, parent: &Path, bytes_max: u64) -> DiskCache {
+        let ((jobs, queue), is_stuck) =
+            (mpsc::sync_channel(JOBS_MAX), Arc::<AtomicBool>::default());
+        let path = parent.join(
+            master
+                .filesystem()
+                .get()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+        );
+        let flag = is_stuck.clone();
+        let thread = std::thread::Builder::new().name("disk-cache".to_owned());
+        if let Err(error) = thread.spawn(move || work(&path, bytes_max, &queue, &flag)) {
+            tracing::warn!("the disk cache is off: {error}");
+        }
+        DiskCache {
+            master,
+            tags: Mutex::default(),
+            jobs,
+            unwritten: Arc::new(Semaphore::new(UNWRITTEN_BYTES_MAX)),
+            is_stuck,
+        }
+    }
+
+    /// Returns a block's key. A new session or leader voids the tags, because a restore brings one.
+    pub(crate) async fn key(&self, block: BlockId) -> Option<Key> {
+        let of = |tags: &Tags| {
+            let time = tags
+                .times
+                .tag(block)
+                .filter(|_| self.master.lease.keeps(tags.stamp))?;
+            Some(Key(
+                (block.0, u64::try_from(time.as_nanos()).ok()?),
+                tags.stamp,
+            ))
+        };
+        let mut tags = self.tags.lock().await;
+        if of(&tags).is_none() && tags.retry_at < Some(Instant::now()) {
+            if let Some(reply) = self.master.epoch_times().await {
+                (tags.times, tags.stamp) = (reply.answer, reply.source.stamp?);
+            }
+            tags.retry_at = of(&tags).is_none().then(|| Instant::now() + RETRY_INTERVAL);
+        }
+        of(&tags)
+    }
+
+    pub(crate) async fn get(&self, Key(block, _): Key, (start, end): (u32, u32)) -> Option<Run> {
+        let (reply, replied) = oneshot::channel();
+        if self.is_stuck.load(Relaxed) {
+            return None;
+        }
+        self.submit(move |folder| {
+            folder
+                .read(block, start, end)
+                .map(|bytes| _ = reply.send(bytes))
+        });
+        let Ok(bytes) = timeout(READ_MAX, replied).await else {
+            self.is_stuck.store(true, Relaxed);
+            // The end of any job clears the flag.
+            self.submit(|_| Ok(()));
+            return None;
+        };
+        Run::of(start, bytes.ok()??.into())
+    }
+
+    pub(crate) fn put(&self, Key(block, stamp): Key, run: &Run) {
+        let (start, bytes) = (run.start, run.all.clone());
+        if self.master.lease.keeps(stamp)
+            && let Ok(count) = u32::try_from(bytes.len())
+            && let Ok(room) = self.unwritten.clone().try_acquire_many_owned(count)
+        {
+            self.submit(move |folder| folder.write(block, start, &bytes).map(|()| drop(room)));
+        }
+    }
+
+    /// Removes all files.
+    pub(crate) fn erase(&self) {
+        self.submit(|folder| folder.shrink_to(0));
+    }
+
+    fn submit(&self, job: impl FnOnce(&mut Folder) -> io::Result<()> + Send + 'static) {
+        // A dropped read is a miss.
+        let _ = self.jobs.try_send(Box::new(job));
+    }
+}
+
+/// Runs the jobs. Opens the folder at the first one, and again after an error.
+fn work(path: &Path, bytes_max: u64, jobs: &Receiver<Job>, is_stuck: &AtomicBool) {
+    let (mut folder, mut retry_at, mut logged) = (None, Instant::now(), None);
+    loop {
+        let job: Job = match jobs.recv_timeout(SWEEP_INTERVAL) {
+            Ok(job) => job,
+            Err(RecvTimeoutError::Timeout) => Box::new(move |folder| folder.shrink_to(bytes_max)),
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
+        let began = Instant::now();
+        if began >= retry_at {
+            let opened = folder
+                .take()
+                .map_or_else(|| Folder::open(path, bytes_max), Ok);
+            match opened.and_then(|mut open| job(&mut open).map(|()| open)) {
+                Ok(open) => folder = Some(open),
+                Err(error) => {
+                    retry_at = Instant::now() + RETRY_INTERVAL.max(began.elapsed() * 10);
+                    if logged.replace(error.kind()) != Some(error.kind()) {
+                        tracing::warn!("reads bypass the disk cache {path:?} for now: {error}");
+                    }
+                }
+            }
+        }
+        is_stuck.store(false, Relaxed);
+    }
+}
