@@ -65,13 +65,22 @@ pub struct Settings {
     #[arg(long, default_value = "128MiB", value_parser = parse_bytes)]
     pub cache_bytes: u64,
 
+    /// Folder on this machine that also caches the blocks; also `-o cache_dir=DIR`
+    /// [default: no disk cache; with --cache-size, "cache" beside the folder of --unsent]
+    #[arg(long, value_name = "DIR", value_parser = parse_path)]
+    pub cache_dir: Option<PathBuf>,
+
+    /// Size of the disk cache; also `-o cache_size=SIZE` [default: 10GiB with --cache-dir]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    pub cache_size: Option<u64>,
+
     /// Memory for unflushed writes; writers block when it is full
     #[arg(long, default_value = "64MiB", value_parser = parse_bytes)]
     pub dirty_bytes: u64,
 
-    /// Kernel read-ahead, if this user may set it
-    #[arg(long, default_value = "1MiB", value_parser = parse_bytes)]
-    pub read_ahead: u64,
+    /// Kernel read-ahead, if this user may set it [default: 1MiB beside a minion, else 256KiB]
+    #[arg(long, value_parser = parse_bytes)]
+    pub read_ahead: Option<u64>,
 
     /// Threads that take requests from the kernel
     #[arg(long, default_value_t = 2,
@@ -142,12 +151,15 @@ impl Settings {
             ));
         }
         findings.extend(Finding::small("dirty-bytes", self.dirty_bytes, 4 << 20));
-        // Zero turns these two off.
+        // Zero turns these off.
         if self.cache_bytes > 0 {
             findings.extend(Finding::small("cache-bytes", self.cache_bytes, 64 << 10));
         }
-        if self.read_ahead > 0 {
-            findings.extend(Finding::small("read-ahead", self.read_ahead, 4 << 10));
+        if let Some(bytes @ 1..) = self.cache_size {
+            findings.extend(Finding::small("cache-size", bytes, 4 << 20));
+        }
+        if let Some(bytes @ 1..) = self.read_ahead {
+            findings.extend(Finding::small("read-ahead", bytes, 4 << 10));
         }
         findings
     }

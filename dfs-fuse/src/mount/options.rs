@@ -5,7 +5,7 @@
 //! fusermount3, which prevents injection.
 
 use crate::{past::View, settings::Settings};
-use dfs_host::monitor::MetricsAddress;
+use dfs_host::{monitor::MetricsAddress, settings::parse_bytes};
 use dfs_proto::name::Name;
 use nix::mount::MsFlags;
 use std::path::Path;
@@ -93,6 +93,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
             "notify" => read.notify = true,
             "plain_source" => read.plain_source = true,
             _ if identity_in(option).is_some() || metrics_in(option).is_some() => {}
+            _ if cache_dir_in(option).is_some() || cache_size_in(option).is_some() => {}
             _ if snapdir_in(option).is_some() || at_in(option).is_some() => {}
             _ => match flag(option) {
                 Some((flag, set)) => read.flags.set(flag, set),
@@ -121,6 +122,29 @@ pub(crate) fn metrics(options: &[String]) -> Option<MetricsAddress> {
 
 fn metrics_in(option: &str) -> Option<MetricsAddress> {
     option.trim().strip_prefix("metrics=")?.parse().ok()
+}
+
+/// The folder and the size of the disk cache, as far as they are set.
+pub(crate) fn disk_cache(settings: &Settings) -> (Option<&Path>, Option<u64>) {
+    let last = || settings.options.iter().rev().map(|option| option.trim());
+    (
+        last()
+            .find_map(cache_dir_in)
+            .or(settings.cache_dir.as_deref()),
+        last().find_map(cache_size_in).or(settings.cache_size),
+    )
+}
+
+fn cache_dir_in(option: &str) -> Option<&Path> {
+    let (key, folder) = option.split_once('=')?;
+    (matches!(key, "cache_dir" | "cache-dir") && !folder.is_empty()).then(|| Path::new(folder))
+}
+
+fn cache_size_in(option: &str) -> Option<u64> {
+    let (key, size) = option.split_once('=')?;
+    parse_bytes(size)
+        .ok()
+        .filter(|_| matches!(key, "cache_size" | "cache-size"))
 }
 
 fn snapdir_in(option: &str) -> Option<Option<Name>> {

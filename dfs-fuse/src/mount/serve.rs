@@ -92,10 +92,37 @@ impl Process {
         if options.write_behind() {
             dfs.enable_write_behind();
         }
+        self.cache_on_disk(dfs, options, dir);
         match self.unsent_folder(dir) {
             Some(folder) => dfs.save_unsent_in(folder).await,
             None => tracing::warn!(
                 "unsent changes cannot be saved: set `unsent` to a folder outside the mount point"
+            ),
+        }
+    }
+
+    fn cache_on_disk(&self, dfs: &Dfs, options: &MountOptions, dir: &Path) {
+        const USUAL_BYTES: u64 = 10 << 30;
+        let (folder, bytes) = options::disk_cache(&self.settings);
+        let Some(bytes @ 1..) = bytes.or(folder.and(Some(USUAL_BYTES))) else {
+            return;
+        };
+        // A node of Kubernetes has one mount of each kind.
+        let name = if options.flags.contains(nix::mount::MsFlags::MS_RDONLY) {
+            "cache-ro"
+        } else {
+            "cache"
+        };
+        let folder = match folder {
+            Some(folder) => std::path::absolute(folder).ok(),
+            None => self
+                .unsent_folder(dir)
+                .map(|unsent| unsent.with_file_name(name)),
+        };
+        match folder.filter(|folder| !folder.starts_with(dir)) {
+            Some(folder) => dfs.cache_on_disk(&folder, bytes),
+            None => tracing::warn!(
+                "the disk cache is off: set `cache-dir` to a folder outside the mount point"
             ),
         }
     }

@@ -74,7 +74,9 @@ pub(super) async fn mount(
     parts.handoff.start(&device)?;
     let ended = serve(session)?;
     let point = Point {
-        device: announce(settings, &dir).await.unwrap_or_default(),
+        device: announce(settings, &dir, dfs.is_remote())
+            .await
+            .unwrap_or_default(),
         dir: dir.into(),
     };
     let connection = Connection::open(&point.device);
@@ -274,8 +276,9 @@ async fn await_welcome(masters: &[String], keyring: &Keyring, wait: Duration) ->
 
 /// Waits until the mount point responds, and sets read-ahead. Returns the device number as the
 /// mount table shows it.
-async fn announce(settings: &Settings, dir: &Path) -> Option<String> {
-    let (point, read_ahead) = (dir.to_owned(), settings.read_ahead);
+async fn announce(settings: &Settings, dir: &Path, is_remote: bool) -> Option<String> {
+    let usual = if is_remote { 256 << 10 } else { 1 << 20 };
+    let (point, read_ahead) = (dir.to_owned(), settings.read_ahead.unwrap_or(usual));
     let device = tokio::task::spawn_blocking(move || {
         let number = point.metadata().ok()?.st_dev();
         let device = format!("{}:{}", libc::major(number), libc::minor(number));

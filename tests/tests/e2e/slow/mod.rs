@@ -3,11 +3,13 @@
 mod coding;
 mod commands;
 pub(crate) mod disk;
+mod disk_cache;
 mod distance;
 mod loans;
 mod network;
 mod reads;
 mod recalls;
 mod root;
+mod trips;
 mod uncached;
 mod writes;

@@ -25,7 +25,10 @@ fn race(step: impl Fn(&Path, usize) + Sync) {
 
 fn unless<T>(result: io::Result<T>, allowed: &[i32]) {
     if let Err(error) = result {
-        assert!(allowed.contains(&error.raw_os_error().expect("is there")), "{error}");
+        assert!(
+            allowed.contains(&error.raw_os_error().expect("is there")),
+            "{error}"
+        );
     }
 }
 
