@@ -373,7 +373,9 @@ impl Leases {
                 held.generation += 1;
             }
             let foreign = held.is_changed_by_others(session);
-            answers |= foreign && content && holds;
+            // Another answer may have ended its lease, while the first change still waits for it.
+            let is_recalled = holds || held.recalled_from.iter().any(|(one, _)| *one == session);
+            answers |= foreign && content && is_recalled;
             held.changers.push(session);
             writers.extend(held.foreign_writer(session));
             let is_due = directory && !others.is_empty() && held.heat(now);

@@ -357,6 +357,22 @@ fn a_data_read_waits_for_a_change_unless_that_would_deadlock() {
 }
 
 #[test]
+fn a_commit_that_a_change_awaits_never_waits_itself() {
+    let mut leases = Leases::of(0);
+    assert!(
+        [A, B, C]
+            .into_iter()
+            .all(|one| lent(&mut leases, one, [FILE], at(0)))
+    );
+    assert!(!leases.begin(A, file(), at(1)).answers);
+    for session in [B, C, B] {
+        let commit = leases.begin(session, file(), at(1));
+        assert!(commit.answers);
+        leases.end(&commit, true, at(1));
+    }
+}
+
+#[test]
 fn a_disowned_change_blocks_leases_for_its_own_session_too() {
     let mut leases = written();
     let mut lost = leases.begin(A, file(), at(1));
