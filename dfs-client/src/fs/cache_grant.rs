@@ -61,6 +61,13 @@ impl Dfs {
         }
     }
 
+    /// Whether a file has a handle here, and another client may have changed its content lately.
+    pub fn is_open_and_changing(&self, inode: InodeId) -> bool {
+        self.table
+            .get(inode)
+            .is_some_and(|file| file.is_open_and_changing())
+    }
+
     /// Fetches an access-control list that the inode's attributes announce. Returns `None` if it
     /// has been removed since.
     pub async fn acl(&self, inode: InodeId, kind: AclKind) -> Result<Option<FoundAcl>, Error> {

@@ -26,6 +26,8 @@ impl Adapter {
         }
         let asked = asked(Verb::Getattr, inode);
         let looking = self.invalidator.looks(asked.inode, Asks::Attributes);
+        // sendfile and splice never ask, and rely on the size from a stat.
+        let for_size = for_size || self.dfs.is_open_and_changing(asked.inode);
         let is_news = |attr: Attr| !self.invalidator.has_size(asked.inode, attr.size);
         if !for_size || !self.dfs.try_getattr(asked.inode).is_none_or(is_news) {
             match self.replier.try_attributes(reply, asked.inode) {

@@ -85,6 +85,7 @@ impl Adapter {
                     begins: false.into(),
                     opener: 0,
                     has_no_turn: false.into(),
+                    has_joined: false.into(),
                 });
             }
         }

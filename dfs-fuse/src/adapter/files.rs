@@ -188,6 +188,7 @@ impl Adapter {
                     begins: AtomicBool::new(!keeps),
                     opener: retries::thread(),
                     has_no_turn: false.into(),
+                    has_joined: false.into(),
                 };
                 record_appends(&held.file, how_opened);
                 reply.opened(files.hold(held), flags);
@@ -253,6 +254,7 @@ impl Adapter {
                     begins: AtomicBool::new(!keeps),
                     opener: retries::thread(),
                     has_no_turn: false.into(),
+                    has_joined: false.into(),
                 });
                 let mut opened = (handle, direct_flags(flags));
                 opened.1.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);

@@ -4,8 +4,11 @@
 //! It then holds a shared lock on that byte. The mount delays the first attempt until the turn is its
 //! own, and otherwise refuses the shared lock. Mounts that only read need no turns among themselves.
 
-use super::shared::{Adapter, HeldFile};
-use crate::{handles::Handles, retries};
+use super::{
+    locks::invalidate,
+    shared::{Adapter, HeldFile},
+};
+use crate::{forget::Invalidator, handles::Handles, retries};
 use dfs_client::{Dfs, Error, Locked, OpenFile};
 use dfs_proto::{
     error::FsError,
@@ -38,6 +41,7 @@ const POLL_MIN: Duration = Duration::from_millis(5);
 /// A request for byte 0 of a file that is named like LMDB's lock file.
 pub(super) struct Lmdb {
     dfs: Dfs,
+    invalidator: Invalidator,
     files: Arc<Handles<HeldFile>>,
     held: Arc<HeldFile>,
     data: (InodeId, Name),
@@ -50,6 +54,7 @@ impl Adapter {
         let data = (wish.range == IN_USE).then(|| self.dfs.lmdb_data(held.file.inode()))??;
         Some(Lmdb {
             dfs: self.dfs.clone(),
+            invalidator: self.invalidator.clone(),
             files: self.files.clone(),
             held: held.clone(),
             data,
@@ -77,7 +82,11 @@ impl Lmdb {
             };
             // Without a holder to join, the caller must get the lock and rebuild the memory.
             let holder = file.test_lock(self.wish).await?;
-            if holder.is_some() && !self.excludes(holder, writes).await? {
+            if holder.is_some()
+                && !self.excludes(holder, writes).await?
+                && self.join(writes).await?
+            {
+                self.held.has_joined.store(true, Ordering::Relaxed);
                 return Err(refusal);
             }
             if since.elapsed() >= TURN_WAIT {
@@ -88,6 +97,29 @@ impl Lmdb {
         }
     }
 
+    /// Takes the shared lock ahead of the caller, so that the turn cannot end before its next request.
+    async fn join(&self, writes: bool) -> Result<bool, Error> {
+        let file = &self.held.file;
+        match file
+            .try_lock(LockWish {
+                kind: LockKind::Shared,
+                ..self.wish
+            })
+            .await
+        {
+            Err(error) if OpenFile::is_locked(&error) => return Ok(false),
+            locked => invalidate(file.inode(), self.invalidator.clone(), locked?).await,
+        }
+        self.mark_writer(Some(writes)).await?;
+        let holder = file.test_lock(self.wish).await?;
+        let has_joined = holder.is_some() && !self.excludes(holder, writes).await?;
+        if !has_joined {
+            file.unlock(self.wish.owner, WRITING).await?;
+            file.unlock(self.wish.owner, IN_USE).await?;
+        }
+        Ok(has_joined)
+    }
+
     /// Refuses the shared lock after a wait in vain. The memory is not rebuilt, even if the other mount has left.
     pub(super) fn check_turn(&self) -> Result<(), Error> {
         match self.held.has_no_turn.swap(false, Ordering::Relaxed) {
@@ -96,8 +128,11 @@ impl Lmdb {
         }
     }
 
-    /// Checks the shared lock of F_SETLKW. Another mount may have begun its turn since the first attempt.
+    /// Checks the shared lock of F_SETLKW. After a handover, this process has not seen the first attempt.
     pub(super) async fn admit(&self) -> Result<(), Error> {
+        if self.held.has_joined.swap(false, Ordering::Relaxed) {
+            return Ok(());
+        }
         let Some(writes) = self.writes().await? else {
             return Ok(());
         };

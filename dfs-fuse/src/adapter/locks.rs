@@ -16,6 +16,7 @@ use crate::{
 use dfs_client::{Error, Locked, OpenFile};
 use dfs_proto::{
     extent::FileRange,
+    id::InodeId,
     session::{FLOCK_RANGE, LOCK_END_MAX, LockHeld, LockKind, LockWish},
 };
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, RequestId};
@@ -163,7 +164,7 @@ impl Adapter {
                     Some(lmdb) => Box::pin(lmdb.try_lock()).await?,
                     None => held.file.try_lock(wish).await?,
                 };
-                invalidate(asked, invalidator, locked).await;
+                invalidate(asked.inode, invalidator, locked).await;
                 Ok(())
             };
             return self.answers.later(asked, reply, work, done);
@@ -210,7 +211,7 @@ impl Adapter {
             };
             match outcome {
                 Ok(Some((locked, _attempt))) => {
-                    invalidate(asked, invalidator, locked).await;
+                    invalidate(asked.inode, invalidator, locked).await;
                     reply.ok();
                     drop(record);
                 }
@@ -254,13 +255,13 @@ async fn lock_or_wait<'a>(
 }
 
 /// Invalidates stale kernel caches, so that a new holder sees the writes of the previous one.
-async fn invalidate(asked: Asked, invalidator: Invalidator, locked: Locked) {
+pub(super) async fn invalidate(inode: InodeId, invalidator: Invalidator, locked: Locked) {
     if !locked.keep_cache {
-        let invalidated = tokio::task::spawn_blocking(move || invalidator.pages_now(asked.inode));
+        let invalidated = tokio::task::spawn_blocking(move || invalidator.pages_now(inode));
         // The join fails only when the process exits.
         let _ = invalidated.await;
     } else if locked.attrs_changed {
-        invalidator.attributes(asked.inode);
+        invalidator.attributes(inode);
     }
 }
 

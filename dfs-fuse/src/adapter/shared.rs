@@ -129,6 +129,8 @@ pub(crate) struct HeldFile {
     pub(super) opener: u32,
     /// Whether its LMDB database stayed in use on another mount.
     pub(super) has_no_turn: AtomicBool,
+    /// Whether it already has the shared lock that LMDB requests next.
+    pub(super) has_joined: AtomicBool,
 }
 
 impl Adapter {

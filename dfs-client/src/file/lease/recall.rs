@@ -6,7 +6,10 @@ use crate::{
     file::{File, progress::Progress},
 };
 use futures::StreamExt;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 
 /// Maximum time without commit progress in a recall. Other clients then stop waiting, and the data
@@ -57,6 +60,10 @@ impl File {
         // The kernel writes back dirty mapped pages before invalidating them.
         self.commit_all().await;
         self.end_recall(changes, lease);
+    }
+
+    pub(crate) fn is_open_and_changing(&self) -> bool {
+        self.is_contended.load(Ordering::Relaxed) && self.state.lock().handles > 0
     }
 
     /// Whether a recall's invalidation makes no progress. The session must then stop renewing.

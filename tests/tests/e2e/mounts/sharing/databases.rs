@@ -19,6 +19,18 @@ fn short_commands_take_turns_with_wal_and_lmdb_databases() {
     cluster.end();
 }
 
+#[test]
+fn short_lmdb_readers_wait_for_their_turn_beside_a_writer() {
+    let cluster = Cluster::with_mounts(2);
+    let text = r#"mkdir $a/db; seq 2 | mdb_load -T $a/db
+        look() { for n in $(seq 6); do mdb_stat $1/db > /dev/null; done; }
+        look $a & one=$!; look $b & two=$!
+        for n in 3 5 7 9; do seq $n $((n + 1)) | mdb_load -T $a/db; done
+        wait $one; wait $two; mdb_stat $b/db | grep 'Entries: 5'"#;
+    script(&cluster, text);
+    cluster.end();
+}
+
 mod waiting {
     use super::*;
 

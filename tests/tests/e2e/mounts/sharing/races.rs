@@ -100,6 +100,25 @@ fn an_announced_record_is_readable_on_every_mount() {
 }
 
 #[test]
+fn sendfile_reaches_the_size_that_stat_has_shown() {
+    let cluster = Cluster::with_mounts(2);
+    let text = r#"head -c 5000 /dev/zero > $a/log; python3 - $a/log $b/log <<'END'
+import os, sys
+writer, reader = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND), os.open(sys.argv[2], os.O_RDONLY)
+sink = os.memfd_create("sink")
+for _ in range(60):
+    if os.fork() == 0:
+        os._exit(sum(os.write(writer, b"x") for _ in range(50)))
+    for _ in range(3):
+        size = os.fstat(reader).st_size
+        assert os.sendfile(sink, reader, size - 1, 1) == 1, size
+    os.wait()
+END"#;
+    script(&cluster, text);
+    cluster.end();
+}
+
+#[test]
 fn a_rename_can_leave_a_whiteout() {
     let cluster = Cluster::with_mounts(2);
     script(
