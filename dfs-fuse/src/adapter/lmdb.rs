@@ -4,10 +4,7 @@
 //! It then holds a shared lock on that byte. The mount delays the first attempt until the turn is its
 //! own, and otherwise refuses the shared lock. Mounts that only read need no turns among themselves.
 
-use super::{
-    locks::invalidate,
-    shared::{Adapter, HeldFile},
-};
+use super::shared::{Adapter, HeldFile, invalidate};
 use crate::{forget::Invalidator, handles::Handles, retries};
 use dfs_client::{Dfs, Error, Locked, OpenFile};
 use dfs_proto::{

@@ -4,19 +4,17 @@
 
 use super::{
     lmdb::Lmdb,
-    shared::{Adapter, HeldFile, asked, done},
+    shared::{Adapter, HeldFile, asked, done, invalidate},
 };
 use crate::{
     answer::{self, Request as Asked},
     caller::Caller,
-    forget::Invalidator,
     metrics::Verb,
     record::Record,
 };
 use dfs_client::{Error, Locked, OpenFile};
 use dfs_proto::{
     extent::FileRange,
-    id::InodeId,
     session::{FLOCK_RANGE, LOCK_END_MAX, LockHeld, LockKind, LockWish},
 };
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, RequestId};
@@ -251,17 +249,6 @@ async fn lock_or_wait<'a>(
         if wish.range == FLOCK_RANGE && file.may_hold(wish.owner) {
             file.unlock(wish.owner, FLOCK_RANGE).await?;
         }
-    }
-}
-
-/// Invalidates stale kernel caches, so that a new holder sees the writes of the previous one.
-pub(super) async fn invalidate(inode: InodeId, invalidator: Invalidator, locked: Locked) {
-    if !locked.keep_cache {
-        let invalidated = tokio::task::spawn_blocking(move || invalidator.pages_now(inode));
-        // The join fails only when the process exits.
-        let _ = invalidated.await;
-    } else if locked.attrs_changed {
-        invalidator.attributes(inode);
     }
 }
 

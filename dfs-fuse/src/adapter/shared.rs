@@ -17,8 +17,7 @@ use crate::{
     replier::Replier,
     root::Root,
 };
-use dfs_client::Program;
-use dfs_client::{Dfs, OpenFile};
+use dfs_client::{Dfs, Locked, OpenFile, Program};
 use dfs_host::{clock::Clock, journal::Recorded};
 use dfs_proto::{
     change::{Caller, Remover},
@@ -289,4 +288,15 @@ pub(super) fn named<R: Refuse>(name: &OsStr, reply: R) -> Option<(Name, R)> {
 
 pub(super) fn done(reply: ReplyEmpty, (): ()) {
     reply.ok();
+}
+
+/// Invalidates stale kernel caches, so that a new holder sees the writes of the previous one.
+pub(super) async fn invalidate(inode: InodeId, invalidator: Invalidator, locked: Locked) {
+    if !locked.keep_cache {
+        let invalidated = tokio::task::spawn_blocking(move || invalidator.pages_now(inode));
+        // The join fails only when the process exits.
+        let _ = invalidated.await;
+    } else if locked.attrs_changed {
+        invalidator.attributes(inode);
+    }
 }

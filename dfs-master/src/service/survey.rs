@@ -32,8 +32,10 @@ impl MasterService {
         self.check(session).await?;
         let (leader, now) = (&self.leader, self.leader.now());
         let is_settled = leader.may_acquire(session, false, None)?;
+        let ended = leader.sessions.ended_holders();
         let lease = |inode| {
             let mut leases = leader.sessions.leases.lock();
+            leases.drop_ended(inode, &ended);
             is_settled
                 && leases.is_calm(session, inode, now)
                 && leases.try_grant(session, inode, now)

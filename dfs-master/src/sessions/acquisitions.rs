@@ -8,7 +8,10 @@ use dfs_proto::{
     session::{Event, Recall},
 };
 use futures::future::join_all;
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::timeout;
 
 /// The longest wait for idle holders. The acquisition then goes without their inodes.
@@ -31,6 +34,13 @@ impl Drop for Pinned<'_> {
 }
 
 impl Sessions {
+    /// The ended sessions whose leases no sweep has dropped yet.
+    pub(crate) fn ended_holders(&self) -> BTreeSet<SessionId> {
+        let mut ended = self.leases.lock().sessions();
+        ended.retain(|one| !self.table.lock().is_open(*one));
+        ended
+    }
+
     /// Pins inodes. Do that before looking for their writers.
     pub(crate) fn pin(&self, inodes: impl IntoIterator<Item = InodeId>) -> Pinned<'_> {
         let (inodes, mut leases) = (Vec::from_iter(inodes), self.leases.lock());

@@ -48,6 +48,9 @@ impl Dfs {
             .source
             .stamp
             .filter(|stamp| master.lease.keeps(*stamp) && !master.backlog.is_pending())?;
+        if reply.answer.is_empty() {
+            core.surveys.lock().refused();
+        }
         for item in &reply.answer {
             acquire::cache(core, item, reply.source);
             if let Some(file) = self.table.get(item.attr.inode) {

@@ -103,10 +103,8 @@ fn walk(
     with_retained: bool,
 ) -> Result<Vec<Chosen>, FsError> {
     let most = request.most.min(ACQUIRED_MAX) as usize;
-    let mut ended = sessions.leases.lock().sessions();
-    ended.retain(|one| !sessions.table.lock().is_open(*one));
     let mut walk = Walk {
-        ended,
+        ended: sessions.ended_holders(),
         view: sessions.reader.view_tables(),
         now: sessions.now(),
         sessions,

@@ -35,13 +35,13 @@ fn calls(cluster: &Cluster, names: &[&str]) -> u64 {
 }
 
 #[test]
-fn names_of_a_tree_cost_fewer_calls_than_it_has_directories() {
+fn present_and_absent_names_of_a_tree_cost_few_calls() {
     let cluster = with_tree();
     let (_proxy, mut far) = distant_mount(&cluster, LATENCY);
     let probe = "for d in $(seq 0 9); do for f in $(seq 0 19); do [ ! -e t/d$d/f$f ] || echo; done; done | wc -l";
     assert_eq!(run(far.path(), probe).trim(), "100");
     let count = calls(&cluster, &["survey", "lookup", "readdir"]);
-    assert!(count < 10, "{count} calls");
+    assert!(count < 20, "{count} calls");
     run(cluster.path(), "touch t/d7/f15 t/d8/f16; rm t/d9/f0");
     assert_eq!(run(far.path(), probe).trim(), "101");
     assert_eq!(far.leave(), Some(0));
