@@ -64,7 +64,13 @@ fn examples_name_every_setting_and_its_form() {
 
 fn examples<T: CommandFactory + clap::Parser>(name: &str) {
     let example = text(&format!("packaging/examples/{name}.toml"));
-    let internal = ["session_term", "no_resend", "fd_store", "tethered"];
+    let internal = [
+        "session_term",
+        "no_resend",
+        "fd_store",
+        "notify_for",
+        "tethered",
+    ];
     let keys: BTreeSet<String> = T::command()
         .get_arguments()
         .filter(|arg| !internal.contains(&arg.get_id().as_str()))
