@@ -73,9 +73,8 @@ impl Lease {
     /// Applies an acknowledged renewal that was sent at `sent`. The cache survives a gap, because the
     /// master queues every recall. It does not survive a suspension.
     pub(crate) fn renew(&self, sent: Duration, term: Duration, now: Duration) {
-        if nanos(now).min(self.until.load(Ordering::Acquire))
-            <= self.suspended.load(Ordering::Acquire)
-        {
+        let suspended = self.suspended.load(Ordering::Acquire);
+        if nanos(now) < suspended || self.until.load(Ordering::Acquire) <= suspended {
             self.forget_all();
         }
         self.until.fetch_max(nanos(sent + term), Ordering::AcqRel);
