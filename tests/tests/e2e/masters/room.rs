@@ -43,6 +43,8 @@ mod waiting_as_root {
         a.until("dfs master lead a");
         write(a, 0..3000);
         all.iter().for_each(|one| until_tables(one, "-ge 12"));
+        // The start would purge a longer log, and so make room for the image.
+        c.until(&format!("test $(du -sm {DATA}/log | cut -f1) -le 7"));
         kill(c, "master");
         leave_free(c, 7);
         // The next entries exceed an absent member's share of the disk.
