@@ -69,6 +69,7 @@ pub(crate) async fn hedge(
     runtime: &Handle,
     report: impl Fn(&MinionFailure),
 ) -> Result<Vec<Run>, Vec<MinionFailure>> {
+    minions.note_transfer(runtime);
     let Order {
         mut replicas,
         trial,

@@ -2,7 +2,7 @@
 
 use super::VISIT_INTERVAL;
 use crate::{file::core::Core, link::Tally};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 /// Learns from the minions that a lone master was recovered elsewhere, or has a new address.
@@ -50,7 +50,7 @@ pub(super) async fn visit(core: Arc<Core>) {
 /// Measures the distances, and reports their changes.
 pub(super) async fn measure(core: Arc<Core>) {
     loop {
-        core.minions.measure().await;
+        core.minions.measure(Duration::MAX).await;
         core.master.report_distances(core.minions.far()).await;
         sleep(VISIT_INTERVAL).await;
     }

@@ -230,6 +230,7 @@ impl Blocks {
         loop {
             let room = self.room(share, session, (owner, load.bytes), &avoid, until);
             let (block, reserved) = room.await?;
+            self.minions.note_transfer(&self.runtime);
             let first = self.pieces.fetch_add(1024, Ordering::Relaxed);
             let sent = block.append(&self.minions, (owner.inode, load), reserved, first, sync);
             let began = Instant::now();
@@ -392,7 +393,8 @@ impl Blocks {
                 avoid: avoid.clone(),
                 near,
             };
-            self.master.report_distances(self.minions.far()).await;
+            let far = self.minions.far_for_chain(&self.runtime).await;
+            self.master.report_distances(far).await;
             let placed = self.master.change(session, change).await;
             let is_starved = matches!(placed, Err(Error::Refused(_)));
             self.is_starved.store(is_starved, Ordering::Relaxed);
