@@ -168,9 +168,13 @@ impl Dfs {
             .get_or_init(|| DiskCache::start(self.core.master.clone(), folder, bytes));
     }
 
-    /// Whether no minion runs on this machine.
-    pub fn is_remote(&self) -> bool {
-        self.core.minions.are_remote()
+    /// The bytes that a cache holder should read ahead. Across a network, a seek wastes twice as many.
+    pub fn read_ahead_bytes(&self) -> u64 {
+        match self.core.minions.are_remote() {
+            true if self.core.master.is_distant() => 128 << 10,
+            true => 256 << 10,
+            false => 1 << 20,
+        }
     }
 
     /// Returns the client's identity.

@@ -11,6 +11,9 @@ pub(crate) const FIRST_BYTES: u64 = 1 << 20;
 /// The bytes after a jump from which a reader across a network counts as a stream.
 const STREAM_BYTES_MIN: u64 = 3 << 19;
 
+/// From this size, the start of a file counts as a jump. Many programs read only a header.
+const LARGE_FILE_BYTES: u64 = 32 << 20;
+
 /// A step forwards or backwards by at most this many bytes is no jump.
 const TOLERANCE_BYTES: u64 = 2 << 20;
 
@@ -70,7 +73,7 @@ impl Window {
             .jumped_to
             .map_or(u64::MAX, |start| self.next.saturating_sub(start));
         // The kernel's read-ahead makes a short run look longer.
-        if self.jumped_to > Some(0) && run < STREAM_BYTES_MIN {
+        if (self.jumped_to > Some(0) || size >= LARGE_FILE_BYTES) && run < STREAM_BYTES_MIN {
             return None;
         }
         if self.bytes == 0 {
@@ -151,6 +154,17 @@ mod tests {
             }
         }
         assert!(asked > 16 << 20);
+    }
+
+    #[test]
+    fn across_a_network_the_header_of_a_large_file_fetches_nothing_ahead() {
+        let first = |is_remote, size| {
+            Window::new(MAX)
+                .across(is_remote)
+                .read(FileRange::of(0, 4096), size, u64::MAX)
+        };
+        assert_eq!(first(true, 1 << 30), None);
+        assert!(first(true, 4 << 20).is_some() && first(false, 1 << 30).is_some());
     }
 
     #[test]

@@ -74,7 +74,7 @@ pub(super) async fn mount(
     parts.handoff.start(&device)?;
     let ended = serve(session)?;
     let point = Point {
-        device: announce(settings, &dir, dfs.is_remote())
+        device: announce(settings, &dir, dfs.read_ahead_bytes())
             .await
             .unwrap_or_default(),
         dir: dir.into(),
@@ -276,8 +276,7 @@ async fn await_welcome(masters: &[String], keyring: &Keyring, wait: Duration) ->
 
 /// Waits until the mount point responds, and sets read-ahead. Returns the device number as the
 /// mount table shows it.
-async fn announce(settings: &Settings, dir: &Path, is_remote: bool) -> Option<String> {
-    let usual = if is_remote { 256 << 10 } else { 1 << 20 };
+async fn announce(settings: &Settings, dir: &Path, usual: u64) -> Option<String> {
     let (point, read_ahead) = (dir.to_owned(), settings.read_ahead.unwrap_or(usual));
     let device = tokio::task::spawn_blocking(move || {
         let number = point.metadata().ok()?.st_dev();
