@@ -32,6 +32,18 @@ impl File {
         }
     }
 
+    /// Sends the dirty data in the background, unless an earlier write-back is under way.
+    pub(super) fn start_sending(self: &Arc<Self>, sync: bool) {
+        let mut state = self.state.lock();
+        if state.buffer.batches().is_empty() {
+            let numbers = state.take();
+            drop(state);
+            numbers
+                .into_iter()
+                .for_each(|number| drop(self.sending(number, sync)));
+        }
+    }
+
     fn sending(self: &Arc<Self>, number: u64, sync: bool) -> JoinHandle<()> {
         let file = self.clone();
         task::spawn_on(&self.core.runtime, async move {

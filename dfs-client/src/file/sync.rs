@@ -14,8 +14,12 @@ impl File {
     /// Makes all earlier writes durable. Concurrent callers share one sync and one commit.
     pub(crate) async fn fsync(self: &Arc<Self>) -> Result<(), Error> {
         if self.session().window.unapplied(None).is_some() {
-            // The window must be sent anyway, so the commit needs no log entry of its own.
-            self.defer_synced();
+            match self.core.master.is_distant() {
+                // The bytes travel beside the window, which saves a round trip.
+                true => self.start_sending(self.may_ride()),
+                // The window must be sent anyway, so the commit needs no log entry of its own.
+                false => self.defer_synced(),
+            }
         }
         self.core.master.drain_current().await?;
         let (inodes, mut is_denied) = ([self.inode], self.core.master.is_denied.subscribe());
@@ -52,17 +56,19 @@ impl File {
         }
     }
 
+    /// Whether the dirty data is so small that its append should carry the sync.
+    fn may_ride(&self) -> bool {
+        self.state.lock().buffer.dirty_bytes() <= RIDE_BYTES
+    }
+
     /// Syncs this client's writes since the open, at least up to write number `wanted`.
     async fn sync_own(self: &Arc<Self>, wanted: u64) -> Result<(), Error> {
         let session = self.session();
         if self.is_durable(wanted) {
             return Ok(());
         }
-        let (writes, ride) = {
-            let buffer = &self.state.lock().buffer;
-            (buffer.writes(), buffer.dirty_bytes() <= RIDE_BYTES)
-        };
-        self.replicate(ride).await?;
+        let writes = self.state.lock().buffer.writes();
+        self.replicate(self.may_ride()).await?;
         // A concurrent close may have deferred the commit of these writes.
         self.core.master.drain(&session, Some(self.inode)).await?;
         let unsynced = self.state.lock().unsynced();

@@ -23,7 +23,10 @@ impl Dfs {
     /// handle fails once if a change of this directory was lost.
     pub async fn sync_directory(&self, directory: &DirectoryHandle) -> Result<(), Error> {
         let DirectoryHandle { inode, losses } = directory;
-        self.core.master.sync_names(&[*inode]).await?;
+        // Without the lease, the directory may have another client's unsynced change.
+        if self.try_getattr(*inode).is_none() || !self.core.master.is_all_synced() {
+            self.core.master.sync_names(&[*inode]).await?;
+        }
         self.core.report_losses(*inode, losses).await
     }
 

@@ -214,6 +214,11 @@ impl Losses {
         state.unsynced.retain(|(at, ..)| *at > index);
     }
 
+    /// Whether no applied change awaits a sync of the log.
+    pub(crate) fn are_all_synced(&self) -> bool {
+        self.0.lock().unsynced.is_empty()
+    }
+
     /// Begins a new session. The master may have lost the unsynced changes of earlier epochs. Returns
     /// the last position of the others, which the new session must have the master confirm.
     pub(crate) fn begin(&self, session: SessionId, now: Duration) -> u64 {

@@ -324,6 +324,16 @@ impl Master {
         }
     }
 
+    /// Whether the synced log has all that this client has changed or seen.
+    pub(crate) fn is_all_synced(&self) -> bool {
+        // In this order, because a change leaves the window for the backlog or with its reply.
+        self.live_session()
+            .is_some_and(|session| session.window.unapplied(None).is_none())
+            && !self.backlog.is_pending()
+            && self.lost.are_all_synced()
+            && self.seen_index.load(Ordering::Acquire) <= self.synced_index()
+    }
+
     /// Makes the acknowledged changes durable, after the backlog's changes of `inodes`.
     pub(crate) async fn sync_names(&self, inodes: &[InodeId]) -> Result<(), Error> {
         let until = Instant::now() + self.settings.operation_timeout;

@@ -1,7 +1,11 @@
 //! Tests the calls of a distant mount, and that the saved ones hide no change.
 
 use super::distance::distant_mount;
-use dfs_tests::{cluster::Cluster, shell};
+use dfs_tests::{
+    cluster::Cluster,
+    shell,
+    wait::{self, PATIENCE},
+};
 use std::{path::Path, time::Duration};
 
 const LATENCY: Duration = Duration::from_millis(20);
@@ -61,6 +65,62 @@ fn files_that_are_recalled_together_show_their_later_changes() {
         assert_eq!(run(far.path(), &script).trim(), "new");
         assert_eq!(run(far.path(), look), run(near, look));
     }
+    assert_eq!(far.leave(), Some(0));
+    cluster.end();
+}
+
+#[test]
+fn changes_of_a_hundred_cached_files_cost_few_recalls() {
+    let cluster = with_tree();
+    let (_proxy, mut far) = distant_mount(&cluster, LATENCY);
+    run(far.path(), "cat t/*/*");
+    // The second renewal follows the report of the distance.
+    let renewals = calls(&cluster, &["events"]);
+    wait::until(PATIENCE, "two renewals", || {
+        calls(&cluster, &["events"]) >= renewals + 2
+    });
+    run(cluster.path(), "for f in t/*/*; do echo new >> $f; done");
+    let acknowledgements = calls(&cluster, &["events"]) - renewals;
+    assert!(acknowledgements < 40, "{acknowledgements} calls");
+    assert_eq!(far.leave(), Some(0));
+    cluster.end();
+}
+
+#[test]
+fn an_fsync_of_a_directory_makes_a_call_only_after_a_change() {
+    let cluster = with_tree();
+    let (_proxy, mut far) = distant_mount(&cluster, LATENCY);
+    run(far.path(), "mkdir t/new; sync t");
+    let before = calls(&cluster, &["sync"]);
+    run(far.path(), "for n in $(seq 20); do sync t; done");
+    let idle = calls(&cluster, &["sync"]);
+    assert!(idle - before < 5, "{} calls", idle - before);
+    // The master also syncs its log by itself, which spares some calls.
+    run(
+        far.path(),
+        &format!(
+            "for n in $(seq 20); do mkdir {:?}/t/$n; sync t; done",
+            cluster.path()
+        ),
+    );
+    assert!(calls(&cluster, &["sync"]) > idle);
+    assert_eq!(far.leave(), Some(0));
+    cluster.end();
+}
+
+#[test]
+fn files_that_are_synced_beside_their_creation_are_complete() {
+    let cluster = with_tree();
+    let (_proxy, mut far) = distant_mount(&cluster, LATENCY);
+    let sizes = "for n in 1 4000 40000 400000";
+    run(
+        far.path(),
+        &format!("mkdir new; {sizes}; do seq $n | dd of=new/$n bs=1M conv=fsync status=none; done"),
+    );
+    run(
+        cluster.path(),
+        &format!("{sizes}; do seq $n | cmp - new/$n; done"),
+    );
     assert_eq!(far.leave(), Some(0));
     cluster.end();
 }
