@@ -267,6 +267,13 @@ impl Dfs {
         if let Some(attr) = self.try_getattr(inode) {
             return Ok(attr);
         }
+        // The next open of such a file would need a view too.
+        if let Some(file) = self.table.awaiting_its_turn(inode)
+            && Box::pin(file.refresh()).await?
+            && let Some(attr) = self.try_getattr(inode)
+        {
+            return Ok(attr);
+        }
         let answer = ask!(self.core.master, "attributes", getattr(inode)).await?;
         Ok(self.learn(answer.answer, answer.source))
     }
@@ -495,7 +502,7 @@ impl Dfs {
             return Ok(listing);
         }
         if after == 0
-            && self.survey_after_miss(inode).await
+            && self.survey_after_miss(inode, true).await
             && let Some((directory, _)) = self.core.attrs.attr(inode, self.now())
             && let Some(listing) = self.listed(&directory, after, limit, attrs)
         {

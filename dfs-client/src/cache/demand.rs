@@ -11,7 +11,7 @@ use dfs_proto::{
 use std::time::Duration;
 
 const MISS_CREDIT: i64 = 2;
-const DISTANT_CREDIT: i64 = 10;
+const NETWORK_CREDIT: i64 = 10;
 const USE_CREDIT: i64 = 4;
 const CREDIT_MAX: i64 = 2 * ACQUIRED_MAX as i64;
 /// The cost of the request itself, which is also the credit that it needs: eight misses.
@@ -70,9 +70,9 @@ impl Demand {
         self.uses = self.uses.saturating_add(1);
     }
 
-    /// Adds the cost of a distant round trip, before [`Demand::missed`]. Contention ends this credit.
+    /// Adds the cost of a round trip across a network, before [`Demand::missed`]. Contention ends this credit.
     pub(crate) fn waited(&mut self, now: Duration) {
-        self.earn(if self.debt == 0 { DISTANT_CREDIT } else { 0 }, now);
+        self.earn(if self.debt == 0 { NETWORK_CREDIT } else { 0 }, now);
     }
 
     /// Counts a miss. If an acquisition is due, returns its size, and for a walk the previous

@@ -105,7 +105,7 @@ async fn missed(core: &Arc<Core>, table: &Arc<Table>, intent: Intent, (directory
     let Ok(only_one) = core.acquiring.clone().try_lock_owned() else {
         return drop(timeout(WAIT_MAX, core.acquiring.lock()).await);
     };
-    if master.is_distant() {
+    if master.is_distant() || core.minions.are_remote() {
         core.demand.lock().of(intent).waited(now);
     }
     let Some((most, previous)) = core.demand.lock().of(intent).missed(directory, now) else {

@@ -19,7 +19,7 @@ use crate::{
     link::Session,
 };
 use dfs_host::task;
-use dfs_proto::{change::Change, id::InodeId, view::View};
+use dfs_proto::{change::Change, extent::INLINE_BYTES_MAX, id::InodeId, view::View};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{
@@ -105,6 +105,17 @@ impl Table {
     /// The file, if it is held.
     pub(crate) fn get(&self, inode: InodeId) -> Option<Arc<File>> {
         self.files.lock().get(&inode).cloned()
+    }
+
+    /// The file, if it is small and idle, and mounts use it in turns.
+    pub(crate) fn awaiting_its_turn(&self, inode: InodeId) -> Option<Arc<File>> {
+        self.get(inode).filter(|file| {
+            file.is_contended.load(Ordering::Relaxed)
+                && file.is_idle()
+                && file.size() <= u64::from(INLINE_BYTES_MAX)
+                && file.check_lost().is_ok()
+                && !file.is_between_sessions()
+        })
     }
 
     /// Returns all held files.

@@ -64,7 +64,7 @@ impl Dfs {
         if let Some(answer) = self.try_lookup(parent, name) {
             return answer;
         }
-        if self.survey_after_miss(parent).await
+        if self.survey_after_miss(parent, false).await
             && let Some(answer) = self.try_lookup(parent, name)
         {
             return answer;

@@ -9,10 +9,11 @@ use dfs_proto::{
 
 impl Dfs {
     /// Caches a directory with its entries, if that is due. Returns whether the caller should look again.
-    pub(in crate::fs) async fn survey_after_miss(&self, inode: InodeId) -> bool {
+    pub(in crate::fs) async fn survey_after_miss(&self, inode: InodeId, is_listing: bool) -> bool {
         let (core, now) = (&self.core, self.now());
         let needed = match (core.master.is_distant(), core.minions.are_remote()) {
             (true, _) => 1,
+            (false, true) if is_listing => 1,
             (false, true) => 2,
             (false, false) => return false,
         };
