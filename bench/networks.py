@@ -27,8 +27,14 @@ PARTS = {
 }
 
 
+def rivals(part: str) -> list[str]:
+    """MooseFS is the fastest peer for shared work, and the only one that completes all its rows."""
+    return RIVALS[:1] if part == "together" else RIVALS
+
+
 def table(part: str, dfs: Result, peers: list[Result]) -> str:
-    lines = [line(part, "unit", "dfs", *(PEERS[name] for name in RIVALS), "dfs / best peer"), "|---|---|" + "--:|" * 4]
+    lines = [line(part, "unit", "dfs", *(PEERS[peer] for peer in rivals(part)), "dfs / best peer")]
+    lines.append("|---|---|" + "--:|" * (len(peers) + 2))
     best: list[float] = []
     leads: list[list[float]] = [[] for _ in peers]
     for row, own in dfs.figures.items():
@@ -59,6 +65,8 @@ def main() -> int:
 
     # The systems take turns, so a drift of the host affects all.
     for number, part, system in itertools.product(passes, parts, chosen):
+        if system not in (DFS, *rivals(part)):
+            continue
         path = data / f"{system}-{part}-{number}.json"
         if not path.exists():
             subprocess.run([str(BENCH / "distant"), system, *PARTS[part], "--json", str(path)], check=False)
@@ -67,7 +75,8 @@ def main() -> int:
 
     errors: dict[str, str] = {}
     for part in [] if options.only else parts:
-        dfs, *peers = (median_of([Result.load(data / f"{one}-{part}-{n}.json") for n in passes]) for one in chosen)
+        runs = ([Result.load(data / f"{one}-{part}-{n}.json") for n in passes] for one in (DFS, *rivals(part)))
+        dfs, *peers = map(median_of, runs)
         print(f"\n{table(part, dfs, peers)}")
         errors |= dfs.errors
     for row, error in errors.items():
