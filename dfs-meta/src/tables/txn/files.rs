@@ -31,8 +31,6 @@ use std::{
 const NEW: &str = "new-";
 /// The bytes of rows in one step of a copy. A checkpoint may wait for one step.
 const STEP_BYTES: usize = 1 << 20;
-/// The usual size of a page.
-const PAGE_BYTES: usize = 4096;
 
 /// A file that is being filled. Dropping it removes it.
 pub(super) struct NewFile {
@@ -108,7 +106,7 @@ impl Files {
 
     /// Writes a checkpoint. A failure of the copy ends only the copy.
     pub(super) fn write(&self, changes: &Overlay, position: &PositionRow) -> Result<(), Damage> {
-        let bytes = changes.iter().len() * PAGE_BYTES + changes.bytes();
+        let bytes = changes.iter().len() * self.current().page_bytes()? + changes.bytes();
         self.churn.fetch_max(bytes as u64, Ordering::Relaxed);
         let mut writer = self.writer.lock();
         if writer.is_name_unsynced {

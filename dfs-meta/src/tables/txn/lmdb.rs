@@ -227,6 +227,13 @@ impl LmdbBase {
         })
     }
 
+    /// The size of the file's pages, which is that of the machine that created it.
+    pub(super) fn page_bytes(&self) -> Result<usize, Damage> {
+        let stat = self.env.read_txn().and_then(|txn| self.map.stat(&txn));
+        stat.map(|stat| stat.page_size as usize)
+            .map_err(|error| damage(&self.path, "measuring", &error))
+    }
+
     /// The file's maximum size.
     pub(super) fn map_bytes(&self) -> usize {
         self.env.info().map_size
