@@ -112,10 +112,10 @@ impl Summary {
         let mut lines = match space.floor {
             _ if !has_details => format!("snapshots {held} of old contents, for `dfs undo`\n"),
             0 => format!(
-                "snapshots {held} of old contents, which give way to writes; {DEFAULT_FLOOR}\n"
+                "snapshots {held} of deleted or overwritten data, freed when space runs low; {DEFAULT_FLOOR}\n"
             ),
             floor => format!(
-                "snapshots {held} of old contents, which give way to writes above {}\n",
+                "snapshots {held} of deleted or overwritten data, freed down to {} when space runs low\n",
                 show_bytes(floor)
             ),
         };
@@ -243,12 +243,12 @@ pub(super) async fn set_floor(
     if bytes == 0 {
         return print(
             out,
-            format!("old contents give way to writes; {DEFAULT_FLOOR}"),
+            format!("old contents are freed when space runs low; {DEFAULT_FLOOR}"),
         );
     }
     let floor = show_bytes(bytes);
     print(
         out,
-        format!("old contents give way to writes only as far as {floor} of them stay"),
+        format!("old contents are freed when space runs low, but {floor} of them stay"),
     )
 }
