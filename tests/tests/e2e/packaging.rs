@@ -270,7 +270,7 @@ fn default_packages_sort_by_their_commits_and_around_the_release() {
     in_repository(&format!(
         r#"cp '{}/scripts/package' scripts; export GIT_COMMITTER_DATE=2027-01-01T00:00:00Z
         # Without packaging/stage, the script ends after it has named the version.
-        printf '#!/bin/sh\necho amd64' > ../dpkg-shlibdeps; chmod +x ../dpkg-shlibdeps; cp ../dpkg{{-shlibdeps,}}
+        printf '#!/bin/sh\necho amd64' > ../dpkg-gencontrol; chmod +x ../dpkg-gencontrol; cp ../dpkg{{-gencontrol,}}
         note() {{ {{ PATH=$PWD/..:$PATH scripts/package --out ../out 2>&1 || true; }} | grep -oP 'staging dfs \K.*' >> ../all; }}
         commit; scripts/release 99.0.0; commit; note
         touch other; commit; note

@@ -127,3 +127,23 @@ fn the_archive_names_the_daemons_of_the_build_that_it_replaces() {
         obey; all_are_current"#;
     system().booted(&[FUNCTIONS, scenario].concat());
 }
+
+#[test]
+#[ignore = "needs a Debian chroot"]
+fn the_rpm_upgrades_beside_an_open_file_and_its_removal_leaves_the_data() {
+    // Debian's packages provide the dependencies, which rpm cannot know.
+    let scenario = r#"
+        rpm -i --nodeps /srv/dfs-*.rpm; dfs init > /dev/null
+        exec 7> /mnt/dfs/file
+        rpm -U --nodeps /srv/later/*.rpm
+        all_are_current; /usr/share/dfs/outdated
+        echo kept >&7; exec 7>&-
+        rpm -e dfs
+        fails mountpoint /mnt/dfs; fails systemctl is-active $units
+        [ ! -e /usr/bin/dfs ]; [ ! -e /usr/share/dfs ]
+        rpm -i --nodeps /srv/later/*.rpm; systemctl start $units
+        eventually grep -x kept /mnt/dfs/file"#;
+    let system = system();
+    system.install("rpm");
+    system.booted(&[FUNCTIONS, scenario].concat());
+}
