@@ -5,7 +5,7 @@ use crate::error::Error;
 use dfs_host::task;
 use dfs_proto::{error::FsError, id::InodeId, view::Space};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long statfs(2) waits before it uses an earlier result.
 const STATFS_WAIT: Duration = Duration::from_millis(500);
@@ -15,6 +15,8 @@ const STATFS_MAX: Duration = Duration::from_secs(15);
 
 /// Maximum cached statfs(2) results.
 const SPACES_MAX: usize = 64;
+
+const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 
 impl Dfs {
     /// Whether the master replies to a non-blocking request within this time.
@@ -26,6 +28,20 @@ impl Dfs {
     /// Whether the lease has expired, and the master seems unreachable. Never waits.
     pub fn is_cut_off(&self) -> bool {
         self.core.master.is_silent()
+    }
+
+    /// Waits until the cache holder has the invalidations that a gap has delayed. Returns whether it waited.
+    ///
+    /// After a gap, a reply can overtake them. The kernel would discard its size at the next one.
+    pub async fn catch_up(&self) -> bool {
+        let (master, began, mut waited) = (&self.core.master, self.now(), false);
+        // A new session has a lease at once, but its first round invalidates the pages.
+        let is_behind = || !master.lease.has_heard_until(began) || master.backlog.is_interrupted();
+        while is_behind() && !*master.is_denied.borrow() && !master.stopped.is_cancelled() {
+            waited = true;
+            sleep(CATCH_UP_POLL).await;
+        }
+        waited
     }
 
     /// Returns space and inode counts, limited by the quotas above `inode`. If the master takes

@@ -101,6 +101,11 @@ impl Lease {
         !self.left(now).is_zero()
     }
 
+    /// Whether the recalls of all changes that had completed at `time` are processed.
+    pub(crate) fn has_heard_until(&self, time: Duration) -> bool {
+        !self.ends_by(time) && self.missed.load(Ordering::Acquire) == 0
+    }
+
     /// Disables caching until `until`, because a change by this client may still apply without a
     /// recall.
     pub(crate) fn suspend(&self, until: Duration) {

@@ -37,11 +37,14 @@ impl Adapter {
         }
         let (root, raising) = (self.root.clone(), for_size.then(|| self.replier.clone()));
         let work = async move {
-            let attr = root.getattr(asked.inode).await?;
+            let mut attr = root.getattr(asked.inode).await?;
             if let Some(Replier {
                 dfs, invalidator, ..
             }) = raising
             {
+                if Box::pin(dfs.catch_up()).await {
+                    attr = Box::pin(root.getattr(asked.inode)).await?;
+                }
                 invalidator
                     .raise_size(asked.inode, || dfs.cache_grant().size(asked.inode))
                     .await;

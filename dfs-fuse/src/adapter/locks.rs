@@ -155,13 +155,14 @@ impl Adapter {
             }
             _ => {}
         }
-        let invalidator = self.invalidator.clone();
+        let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let Some(request) = waits else {
             let work = async move {
                 let locked = match lmdb {
                     Some(lmdb) => Box::pin(lmdb.try_lock()).await?,
                     None => held.file.try_lock(wish).await?,
                 };
+                dfs.catch_up().await;
                 invalidate(asked.inode, invalidator, locked).await;
                 Ok(())
             };
@@ -177,7 +178,7 @@ impl Adapter {
         (wish, lmdb): (LockWish, Option<Lmdb>),
         reply: ReplyEmpty,
     ) {
-        let invalidator = self.invalidator.clone();
+        let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let caller = self.answers.interrupts.register(request);
         let row = self.answers.unanswered(asked);
         let metrics = self.answers.metrics.clone();
@@ -194,6 +195,9 @@ impl Adapter {
                 let granted = lock_or_wait(&held.file, wish, &caller, &attempts).await?;
                 if let Some(lmdb) = lmdb.filter(|_| granted.is_some()) {
                     Box::pin(lmdb.admit()).await?;
+                }
+                if granted.is_some() {
+                    dfs.catch_up().await;
                 }
                 Ok(granted)
             });
