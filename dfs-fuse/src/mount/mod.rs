@@ -7,6 +7,7 @@ mod device;
 mod error;
 mod handover;
 mod health;
+mod inside;
 mod monitor;
 mod notify;
 mod options;

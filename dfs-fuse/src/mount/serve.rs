@@ -11,6 +11,7 @@ use super::{
     error::MountError,
     handover::Predecessor,
     health::Reporter,
+    inside::leads_into,
     notify,
     options::{self, MountOptions},
     relay, report, requests,
@@ -119,7 +120,7 @@ impl Process {
                 .unsent_folder(dir)
                 .map(|unsent| unsent.with_file_name(name)),
         };
-        match folder.filter(|folder| !folder.starts_with(dir)) {
+        match folder.filter(|folder| !leads_into(folder, dir)) {
             Some(folder) => dfs.cache_on_disk(&folder, bytes),
             None => tracing::warn!(
                 "the disk cache is off: set `cache-dir` to a folder outside the mount point"
@@ -130,7 +131,7 @@ impl Process {
     /// The folder for the unsent changes of the mount on `dir`.
     pub(super) fn unsent_folder(&self, dir: &Path) -> Option<PathBuf> {
         let folder = self.settings.unsent.clone().or_else(paths::unsent);
-        folder.filter(|folder| !folder.starts_with(dir))
+        folder.filter(|folder| !leads_into(folder, dir))
     }
 }
 
