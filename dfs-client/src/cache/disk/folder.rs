@@ -184,17 +184,20 @@ impl Folder {
         Ok(Some(all))
     }
 
-    /// Adds bytes of a block, in place of the files that were unused for longest.
-    pub(super) fn write(&mut self, block: Tagged, mut start: u32, bytes: &[u8]) -> io::Result<()> {
+    /// The bytes that the cache may have now.
+    pub(super) fn room(&self) -> io::Result<u64> {
         let disk = fstatvfs(&self.lock)?;
         let spared = SPARED_BYTES_MAX.min(disk.blocks() * disk.fragment_size() / 10);
-        let room =
-            (self.bytes + disk.blocks_available() * disk.fragment_size()).saturating_sub(spared);
-        let others = room
-            .min(self.bytes_max)
-            .checked_sub(on_disk(bytes.len() as u64) + on_disk(HEADER_BYTES));
+        let usable = self.bytes + disk.blocks_available() * disk.fragment_size();
+        Ok(usable.saturating_sub(spared).min(self.bytes_max))
+    }
+
+    /// Adds bytes of a block, in place of the files that were unused for longest.
+    pub(super) fn write(&mut self, block: Tagged, mut start: u32, bytes: &[u8]) -> io::Result<()> {
+        let room = self.room()?;
+        let others = room.checked_sub(on_disk(bytes.len() as u64) + on_disk(HEADER_BYTES));
         self.files.promote(&block);
-        self.shrink_to(others.unwrap_or(room.min(self.bytes_max)))?;
+        self.shrink_to(others.unwrap_or(room))?;
         if others.is_none() {
             return Ok(());
         }

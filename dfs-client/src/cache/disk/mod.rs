@@ -4,6 +4,7 @@ mod folder;
 
 use super::Run;
 use crate::link::Master;
+use bytes::Bytes;
 use dfs_proto::{id::BlockId, session::distance::EpochTimes};
 use folder::{Folder, Tagged};
 use std::{
@@ -23,7 +24,7 @@ use tokio::{
 
 /// The most jobs, and the most bytes, that wait for the disk.
 const JOBS_MAX: usize = 4096;
-const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
+const UNWRITTEN_BYTES_MAX: usize = 32 << 20;
 
 /// A slower read is a miss, and so are all until the disk has completed it.
 const READ_MAX: Duration = Duration::from_secs(2);
@@ -31,8 +32,8 @@ const READ_MAX: Duration = Duration::from_secs(2);
 /// The pause after a failure to open the folder, or to learn the tags.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after which an idle cache removes its old files.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+/// The pause after which an idle cache removes its old files, and those that no longer fit.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 type Job = Box<dyn FnOnce(&mut Folder) -> io::Result<()> + Send>;
 
@@ -119,7 +120,8 @@ impl DiskCache {
             self.submit(|_| Ok(()));
             return None;
         };
-        Run::of(start, bytes.ok()??.into())
+        // The allocator would not reuse the memory of the network's runs for those of another thread.
+        Run::of(start, Bytes::copy_from_slice(&bytes.ok()??))
     }
 
     pub(crate) fn put(&self, Key(block, stamp): Key, run: &Run) {
@@ -149,7 +151,7 @@ fn work(path: &Path, bytes_max: u64, jobs: &Receiver<Job>, is_stuck: &AtomicBool
     loop {
         let job: Job = match jobs.recv_timeout(SWEEP_INTERVAL) {
             Ok(job) => job,
-            Err(RecvTimeoutError::Timeout) => Box::new(move |folder| folder.shrink_to(bytes_max)),
+            Err(RecvTimeoutError::Timeout) => Box::new(|folder| folder.shrink_to(folder.room()?)),
             Err(RecvTimeoutError::Disconnected) => return,
         };
         let began = Instant::now();
