@@ -269,7 +269,7 @@ impl Dfs {
         }
         // The next open of such a file would need a view too.
         if let Some(file) = self.table.awaiting_its_turn(inode)
-            && Box::pin(file.refresh()).await?
+            && Box::pin(file.refresh()).await == Ok(true)
             && let Some(attr) = self.try_getattr(inode)
         {
             return Ok(attr);

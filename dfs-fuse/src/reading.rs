@@ -26,7 +26,13 @@ pub(crate) trait Page: Refuse {
     const ATTRS: bool;
 
     /// Adds an entry. Returns `false` if the reply is full.
-    fn try_add(&mut self, next: u64, name: &OsStr, attr: &FileAttr, ttl: Duration) -> bool;
+    fn try_add(
+        &mut self,
+        next: u64,
+        name: &OsStr,
+        attr: &FileAttr,
+        validity: (Duration, Generation),
+    ) -> bool;
 
     /// Sends the reply.
     fn finish(self);
@@ -35,7 +41,13 @@ pub(crate) trait Page: Refuse {
 impl Page for ReplyDirectory {
     const ATTRS: bool = false;
 
-    fn try_add(&mut self, next: u64, name: &OsStr, attr: &FileAttr, _ttl: Duration) -> bool {
+    fn try_add(
+        &mut self,
+        next: u64,
+        name: &OsStr,
+        attr: &FileAttr,
+        _: (Duration, Generation),
+    ) -> bool {
         !self.add(attr.ino, next, attr.kind, name)
     }
 
@@ -47,8 +59,14 @@ impl Page for ReplyDirectory {
 impl Page for ReplyDirectoryPlus {
     const ATTRS: bool = true;
 
-    fn try_add(&mut self, next: u64, name: &OsStr, attr: &FileAttr, ttl: Duration) -> bool {
-        !self.add(attr.ino, next, name, &ttl, attr, Generation(0))
+    fn try_add(
+        &mut self,
+        next: u64,
+        name: &OsStr,
+        attr: &FileAttr,
+        (ttl, generation): (Duration, Generation),
+    ) -> bool {
+        !self.add(attr.ino, next, name, &ttl, attr, generation)
     }
 
     fn finish(self) {
@@ -59,7 +77,13 @@ impl Page for ReplyDirectoryPlus {
 impl Page for BareReply {
     const ATTRS: bool = false;
 
-    fn try_add(&mut self, next: u64, name: &OsStr, attr: &FileAttr, _ttl: Duration) -> bool {
+    fn try_add(
+        &mut self,
+        next: u64,
+        name: &OsStr,
+        attr: &FileAttr,
+        _: (Duration, Generation),
+    ) -> bool {
         self.try_add(attr.ino, next, attr.kind, name.as_bytes())
     }
 
@@ -187,7 +211,14 @@ impl Reader {
         ];
         for (next, name, inode) in dots {
             let dot = directory_of(inode);
-            if offset < next && !page.try_add(next, OsStr::new(name), &dot, Duration::ZERO) {
+            if offset < next
+                && !page.try_add(
+                    next,
+                    OsStr::new(name),
+                    &dot,
+                    (Duration::ZERO, Generation(0)),
+                )
+            {
                 return;
             }
         }
@@ -200,7 +231,7 @@ impl Reader {
                 None if P::ATTRS => continue,
                 None => Kept::default(),
             };
-            if !self.try_add(page, directory.inode, entry, &kept) {
+            if !self.try_add(page, directory.inode, entry, (&kept, &cache_grant)) {
                 return;
             }
         }
@@ -230,7 +261,7 @@ impl Reader {
             } else {
                 Kept::default()
             };
-            if !self.try_add(page, directory.inode, entry, &kept) {
+            if !self.try_add(page, directory.inode, entry, (&kept, &cache_grant)) {
                 return true;
             }
             added = true;
@@ -247,7 +278,13 @@ impl Reader {
         self.listed.note_reply(directory, certain);
     }
 
-    fn try_add<P: Page>(&self, page: &mut P, parent: InodeId, entry: &Entry, kept: &Kept) -> bool {
+    fn try_add<P: Page>(
+        &self,
+        page: &mut P,
+        parent: InodeId,
+        entry: &Entry,
+        (kept, cache_grant): (&Kept, &CacheGrant<'_>),
+    ) -> bool {
         let next = listing::offset_after(entry.cookie);
         let name = OsStr::from_bytes(entry.name.as_bytes());
         let attr = kept.attr.as_ref();
@@ -257,8 +294,10 @@ impl Reader {
         let known = attr.map_or_else(|| kind_only(entry.inode, entry.kind), attr::to_kernel);
         let both = kept.attr_for.min(kept.name_for);
         let both = self.invalidator.entries().timeout(both);
-        let added = page.try_add(next, name, &known, both);
+        let generation = Generation(cache_grant.generation(entry.inode));
+        let added = page.try_add(next, name, &known, (both, generation));
         if let Some(attr) = attr.filter(|_| added && P::ATTRS) {
+            cache_grant.announce(attr.inode);
             self.references.add(attr, Some((parent, &entry.name)));
         }
         added

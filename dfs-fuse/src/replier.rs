@@ -9,16 +9,13 @@ use crate::{
     attr,
     forget::{Invalidator, References},
 };
-use dfs_client::{Dfs, Kept};
+use dfs_client::{CacheGrant, Dfs, Kept};
 use dfs_proto::{attr::Attr, id::InodeId, name::Name};
 use fuser::{
-    FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyEmpty, ReplyEntry, ReplyStatx,
-    StatxAttr,
+    Errno, FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyEmpty, ReplyEntry,
+    ReplyStatx, StatxAttr,
 };
 use std::{sync::Arc, time::Duration};
-
-/// Inode ids are never reused, so the generation is constant.
-pub(crate) const GENERATION: Generation = Generation(0);
 
 /// A reply that carries the attributes of one inode.
 pub(crate) trait AttrReply: Refuse {
@@ -58,7 +55,7 @@ impl Replier {
     ) {
         let cache_grant = self.dfs.cache_grant();
         let kept = cache_grant.name_or(parent, name, answered);
-        self.reply(reply, (parent, name), &kept);
+        self.reply(reply, (parent, name), (&kept, &cache_grant));
     }
 
     /// Answers a lookup from the cache. Returns the unused reply on a miss.
@@ -70,14 +67,19 @@ impl Replier {
         let cache_grant = self.dfs.cache_grant();
         match cache_grant.name(parent, name) {
             Some(kept) => {
-                self.reply(reply, (parent, name), &kept);
+                self.reply(reply, (parent, name), (&kept, &cache_grant));
                 None
             }
             None => Some(reply),
         }
     }
 
-    fn reply(&self, reply: ReplyEntry, (parent, name): (InodeId, &Name), kept: &Kept) {
+    fn reply(
+        &self,
+        reply: ReplyEntry,
+        (parent, name): (InodeId, &Name),
+        (kept, cache_grant): (&Kept, &CacheGrant<'_>),
+    ) {
         if let Some(attr) = &kept.attr {
             self.references.add(attr, Some((parent, name)));
         }
@@ -95,7 +97,8 @@ impl Replier {
             false => kept.name_for.min(kept.attr_for),
         };
         let name_for = self.invalidator.entries().timeout(name_for);
-        reply.entry_with_ttls(&kept.attr_for, &name_for, &current, GENERATION);
+        let generation = Generation(named.map_or(0, |inode| cache_grant.announce(inode)));
+        reply.entry_with_ttls(&kept.attr_for, &name_for, &current, generation);
     }
 
     /// Replies to a lookup by id.
@@ -104,8 +107,11 @@ impl Replier {
         let (current, left) = cache_grant.attr_or(answered);
         self.invalidator.note_reply([current.inode]);
         self.references.add(&current, None);
-        let name_for = Duration::ZERO;
-        reply.entry_with_ttls(&left, &name_for, &attr::to_kernel(&current), GENERATION);
+        let (name_for, generation) = (
+            Duration::ZERO,
+            Generation(cache_grant.announce(current.inode)),
+        );
+        reply.entry_with_ttls(&left, &name_for, &attr::to_kernel(&current), generation);
     }
 
     /// Replies to a create. An O_TMPFILE file has no name.
@@ -128,7 +134,8 @@ impl Replier {
         };
         self.references.add(&attr, name.map(|name| (parent, name)));
         let ttl = self.invalidator.entries().timeout(ttl);
-        reply.created(&ttl, &attr::to_kernel(&attr), GENERATION, handle, flags);
+        let generation = Generation(cache_grant.announce(attr.inode));
+        reply.created(&ttl, &attr::to_kernel(&attr), generation, handle, flags);
     }
 
     /// Replies to a rename or exchange. The kernel moves its entries with their old timeouts, so
@@ -153,6 +160,9 @@ impl Replier {
     /// Replies to a getattr.
     pub(crate) fn looked_up(&self, reply: impl AttrReply, answered: Attr) {
         let cache_grant = self.dfs.cache_grant();
+        if cache_grant.is_superseded(answered.inode) {
+            return reply.refuse(Errno::ESTALE);
+        }
         let (current, left) = cache_grant.attr_or(answered);
         reply.send(&current, left);
     }
@@ -168,7 +178,10 @@ impl Replier {
     /// Answers a getattr from the cache. Returns the unused reply on a miss.
     pub(crate) fn try_attributes<R: AttrReply>(&self, reply: R, inode: InodeId) -> Option<R> {
         let cache_grant = self.dfs.cache_grant();
-        match cache_grant.attr(inode) {
+        match cache_grant
+            .attr(inode)
+            .filter(|_| !cache_grant.is_superseded(inode))
+        {
             Some((current, left)) => {
                 reply.send(&current, left);
                 None

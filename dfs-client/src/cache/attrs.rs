@@ -6,12 +6,17 @@
 //!
 //! The predicted result of a deferred change outranks all replies until its batch is applied.
 
-use super::{accesses::Accesses, evicted::Evicted, recalls::Recalls, shared_memory::SharedMemory};
+use super::{
+    accesses::Accesses, evicted::Evicted, recalls::Recalls, reused::ReusedIds,
+    shared_memory::SharedMemory,
+};
 use crate::{
     cache_holder::CacheHolder,
     link::{Lease, MasterClock, Source},
 };
-use dfs_proto::{attr::Attr, id::InodeId, name::Name, session::Recall, timing::LEASE_USED_FOR};
+use dfs_proto::{
+    attr::Attr, id::InodeId, name::Name, session::Recall, time::Timestamp, timing::LEASE_USED_FOR,
+};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{
@@ -34,6 +39,8 @@ struct Known {
     /// See [`Source::stamp`].
     stamp: Option<u64>,
     at: Duration,
+    /// The birth time in the master's last reply. A predicted one may be wrong.
+    born: Option<Timestamp>,
     /// The data version for which the kernel's pages are valid.
     pages: Option<u64>,
     /// The directory of the last lookup. For a leased directory, this is its only parent.
@@ -78,6 +85,7 @@ pub(crate) struct Attrs {
     /// Pending access-time updates.
     pub(crate) accesses: Accesses,
     pub(crate) shared_memory: SharedMemory,
+    pub(crate) reused: ReusedIds,
     inodes: Mutex<LruCache<InodeId, Known>>,
     names: Mutex<LruCache<(InodeId, Name), Named>>,
     /// Locked after `names`.
@@ -99,6 +107,7 @@ impl Attrs {
             whole: Recalls::default(),
             claims: Recalls::default(),
             accesses: Accesses::default(),
+            reused: ReusedIds::default(),
             shared_memory: SharedMemory::new(),
             inodes: Mutex::new(LruCache::new(INODES_MAX)),
             names: Mutex::new(LruCache::new(NAMES_MAX)),
@@ -286,6 +295,9 @@ impl Attrs {
         self.accesses
             .learn(attr, only_ours.then_some(known.attr.ctime));
         known.attr.clone_from(attr);
+        if source.deferred == 0 {
+            known.born = Some(attr.btime);
+        }
         known.index = known.index.max(source.index);
         known.deferred = source.deferred;
         known.stamp = stamp.filter(|_| !unsure);
@@ -298,7 +310,10 @@ impl Attrs {
     pub(crate) fn learn(&self, attr: &Attr, source: Source, now: Duration) -> Option<Attr> {
         self.time.observe(attr.ctime, now);
         let mut inodes = self.inodes.lock();
-        if let Some(known) = inodes.get_mut(&attr.inode) {
+        let born = inodes.peek(&attr.inode).and_then(|known| known.born);
+        if born.is_some_and(|born| born != attr.btime) {
+            self.reused.note(attr.inode);
+        } else if let Some(known) = inodes.get_mut(&attr.inode) {
             let is_older = source.deferred == 0 && source.index < known.index;
             if is_older || self.outranks(known.deferred, source) {
                 known.index = known.index.max(source.index);
@@ -316,6 +331,7 @@ impl Attrs {
             deferred: source.deferred,
             stamp,
             at: now,
+            born: (source.deferred == 0).then_some(attr.btime),
             pages: None,
             parent: None,
             granted: None,

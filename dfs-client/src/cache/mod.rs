@@ -9,6 +9,7 @@ mod layout;
 mod listings;
 mod negative_cache;
 mod recalls;
+mod reused;
 mod runs;
 mod scans;
 pub(crate) mod shared_memory;

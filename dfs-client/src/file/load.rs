@@ -273,6 +273,9 @@ impl File {
         let Reply { source, answer, .. } = reply;
         let now = self.core.now();
         self.core.attrs.learn(&answer.attr, source, now);
+        if self.lose_if_superseded() {
+            return Err(Error::HandleLost(self.inode));
+        }
         self.learn(answer, source.index);
         if source.stamp.is_none() {
             // No recall comes without a lease, so the next read must refresh again.

@@ -107,6 +107,21 @@ impl CacheGrant<'_> {
         known.unwrap_or((answered, Duration::ZERO))
     }
 
+    /// An id's generation. It is 0, unless a restored cluster has given the id to another file.
+    pub fn generation(&self, inode: InodeId) -> u64 {
+        self.dfs.core.attrs.reused.generation(inode)
+    }
+
+    /// Like [`CacheGrant::generation`], for an entry that the cache holder receives.
+    pub fn announce(&self, inode: InodeId) -> u64 {
+        self.dfs.core.attrs.reused.announce(inode)
+    }
+
+    /// Whether the cache holder knows an earlier file by this id, because no entry has announced the new one.
+    pub fn is_superseded(&self, inode: InodeId) -> bool {
+        self.dfs.core.attrs.reused.is_unannounced(inode)
+    }
+
     /// The newest known size of an open file, unless the cache holder may have pages from before it.
     pub fn size(&self, inode: InodeId) -> Option<u64> {
         let core = &self.dfs.core;

@@ -295,7 +295,7 @@ impl Master {
         let (id, seen) = (session.id, self.seen_index.load(Ordering::Acquire));
         // The master replies within a third of the term; the rest allows for the network.
         let wait = session.timing.session / 3 + Duration::from_secs(3);
-        let Ok((target, Revised { client, .. })) = self.dial(Lane::Events).await else {
+        let Ok((target, link)) = self.dial(Lane::Events).await else {
             self.is_linked.store(false, Ordering::Relaxed);
             return Err(self.timed_out("events", wait, "no link to the master"));
         };
@@ -303,9 +303,8 @@ impl Master {
         let report = source.and_then(|source| source.report());
         let sent = self.clock.monotonic();
         let round = self.backlog.fenced();
-        let reply = target
-            .call(client.events(within(wait), id, after, seen, report))
-            .await;
+        let polling = link.client.events(within(wait), id, after, seen, report);
+        let reply = target.call(self.unless_restored(&link, id, polling)).await;
         self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
         match reply {
             Ok(Ok(events)) => {

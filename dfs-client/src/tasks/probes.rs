@@ -50,6 +50,7 @@ pub(super) async fn visit(core: Arc<Core>) {
 /// Measures the distances, and reports their changes.
 pub(super) async fn measure(core: Arc<Core>) {
     loop {
+        core.master.learn_epoch().await;
         core.minions.measure(Duration::MAX).await;
         core.master.report_distances(core.minions.far()).await;
         sleep(VISIT_INTERVAL).await;

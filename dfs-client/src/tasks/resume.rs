@@ -6,7 +6,7 @@ use crate::{
     cache::DiskCache,
     error::Error,
     file::{File, core::Core, table::Table},
-    link::{Reply, Session},
+    link::{Reply, Session, Source},
     outbox::{Backlog, Entry},
 };
 use dfs_proto::{
@@ -154,7 +154,17 @@ pub(super) async fn resume_files(core: &Core, table: &Table, session: &Arc<Sessi
                 source,
                 answer: Changed::Opened(view),
                 ..
-            }) => file.move_to((session.clone(), round), view, source.index),
+            }) => {
+                let unleased = Source {
+                    stamp: None,
+                    ..source
+                };
+                core.attrs.learn(&view.attr, unleased, core.now());
+                match file.lose_if_superseded() {
+                    true => drop_file(table, &file),
+                    false => file.move_to((session.clone(), round), view, source.index),
+                }
+            }
             // The move continues in the next session.
             Ok(_) | Err(Error::SessionLost) => return,
             Err(error) => {

@@ -7,7 +7,7 @@ use super::{
 use crate::{attr, metrics::Verb, reading::Page};
 use dfs_client::Error;
 use dfs_proto::service::{PastAnswer, PastQuery};
-use fuser::{FileAttr, FileHandle, FileType, FopenFlags, INodeNo, ReplyOpen};
+use fuser::{FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyOpen};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -128,7 +128,7 @@ impl Past {
         let dots = [own, own.parent.as_ref().unwrap_or(own)]
             .map(|inode| bare(inode.place.number, FileType::Directory));
         for (next, (name, attr)) in (1..).zip(DOTS.iter().zip(&dots)).skip(offset) {
-            if !page.try_add(next, name.as_ref(), attr, zero) {
+            if !page.try_add(next, name.as_ref(), attr, (zero, Generation(0))) {
                 return;
             }
         }
@@ -146,7 +146,7 @@ impl Past {
                 .map_or((bare(number, kind), zero), |(attr, ttl)| {
                     (attr::to_kernel(attr), *ttl)
                 });
-            if !page.try_add(next, text, &shown, ttl) {
+            if !page.try_add(next, text, &shown, (ttl, Generation(0))) {
                 return self.inodes.forget(number, counted.is_some().into());
             }
         }

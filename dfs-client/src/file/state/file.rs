@@ -63,6 +63,8 @@ pub(in crate::file) struct State {
 /// A file that is open.
 pub(crate) struct File {
     pub(crate) inode: InodeId,
+    /// The generation of the id at the open.
+    generation: u64,
     pub(crate) journal: FileJournal,
     pub(in crate::file) core: Arc<Core>,
     pub(in crate::file) state: Mutex<State>,
@@ -121,6 +123,7 @@ impl File {
         state.follow_committed();
         File {
             inode: state.committed.attr.inode,
+            generation: core.attrs.reused.generation(state.committed.attr.inode),
             core,
             state: Mutex::new(state),
             lane: tokio::sync::Mutex::new(()),
@@ -216,8 +219,20 @@ impl File {
         attr
     }
 
+    /// Makes the file unusable if its id has passed to another file. Returns whether it has.
+    pub(crate) fn lose_if_superseded(&self) -> bool {
+        let is_superseded = self.core.attrs.reused.generation(self.inode) != self.generation;
+        if is_superseded && self.check_lost().is_ok() {
+            self.lose();
+        }
+        is_superseded
+    }
+
     /// Applies attributes from the reply to an unrelated request.
     pub(crate) fn heard(&self, attr: &Attr, source: Source) {
+        if self.lose_if_superseded() {
+            return;
+        }
         let mut state = self.state.lock();
         let committing = !state.buffer.batches().is_empty();
         match source.deferred {
@@ -235,6 +250,9 @@ impl File {
 
     /// Applies the master's view of the file.
     pub(crate) fn learn(&self, view: View, index: u64) {
+        if self.lose_if_superseded() {
+            return;
+        }
         let mut state = self.state.lock();
         if !state.is_collected && state.committed.learn(view, index) {
             let in_log = state.committed.content.is_in_log();

@@ -8,10 +8,12 @@ use dfs_proto::{
     id::{COUNTER_BITS, MinionId, SessionId},
     service::MasterClient,
     session::{
+        Event, Events,
         acquire::Acquired,
         distance::{Distances, EpochTimes, Survey},
     },
-    wire::{Address, DISTANCE_REVISION, within},
+    time::Timestamp,
+    wire::{Address, DISTANCE_REVISION, Revised, within},
 };
 use parking_lot::Mutex;
 use std::{
@@ -27,6 +29,9 @@ const DISTANT: Duration = Duration::from_millis(5);
 /// The slow queries in a row that outweigh a quick one. A query can also wait for a disk or a writer.
 const SLOW_QUERIES: u32 = 32;
 
+/// A lease that has expired for less is only late, as on a slow link. A restore takes longer.
+const GAP_MIN: Duration = Duration::from_millis(500);
+
 /// The state of the measurement.
 #[derive(Debug, Default)]
 pub(super) struct Distance {
@@ -35,6 +40,8 @@ pub(super) struct Distance {
     uses_tcp: AtomicBool,
     /// The last report, with its session and epoch.
     reported: Mutex<Option<((SessionId, u64), Distances)>>,
+    /// The last known epoch with its time, and the session that has asked for it.
+    epoch: Mutex<Option<(SessionId, u64, Timestamp)>>,
 }
 
 impl Distance {
@@ -69,6 +76,65 @@ impl Master {
     pub(crate) async fn epoch_times(&self) -> Option<Reply<EpochTimes>> {
         self.ask_once(|client, context, id| async move { client.epoch_times(context, id).await })
             .await
+    }
+
+    /// Learns the time of the present epoch, for [`Master::is_restored`].
+    pub(crate) async fn learn_epoch(&self) -> Option<()> {
+        let (session, epoch) = (self.live_session()?.id, self.synced_index() >> COUNTER_BITS);
+        let known = *self.distance.epoch.lock();
+        if known.is_none_or(|(asker, known, _)| asker != session || known < epoch) {
+            let (epoch, time) = self.epoch_times().await?.answer.0.pop()?;
+            *self.distance.epoch.lock() = Some((session, epoch, time));
+        }
+        Some(())
+    }
+
+    /// Awaits a poll for events. The session counts as ended if [`Master::is_restored`].
+    pub(super) async fn unless_restored(
+        &self,
+        link: &Revised<MasterClient>,
+        session: SessionId,
+        polling: impl Future<Output = Result<Result<Events, FsError>, RpcError>>,
+    ) -> Result<Result<Events, FsError>, RpcError> {
+        match polling.await? {
+            Ok(events) if Box::pin(self.is_restored(link, session, &events)).await? => {
+                Ok(Err(FsError::SessionEnded(session)))
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    /// Whether the events after a gap come from a cluster that was restored from images meanwhile.
+    ///
+    /// Such a leader can have the session, and repeat the numbers of the epoch and of its events. It would
+    /// recall nothing.
+    async fn is_restored(
+        &self,
+        link: &Revised<MasterClient>,
+        session: SessionId,
+        events: &Events,
+    ) -> Result<bool, RpcError> {
+        let is_gap = self
+            .lease
+            .ends_by(self.clock.monotonic().saturating_sub(GAP_MIN))
+            && !events.events.contains(&Event::ForgetAll);
+        let known = self
+            .distance
+            .epoch
+            .lock()
+            .filter(|(asker, ..)| *asker == session);
+        let Some((_, epoch, time)) = known.filter(|_| is_gap && link.revision >= DISTANCE_REVISION)
+        else {
+            return Ok(false);
+        };
+        let times = link.client.epoch_times(within(REPORT_MAX), session).await?;
+        Ok(times.is_ok_and(|times| {
+            times
+                .answer
+                .0
+                .iter()
+                .any(|one| one.0 == epoch && one.1 != time)
+        }))
     }
 
     /// Reports the distances, unless the leader has them.

@@ -5,6 +5,7 @@ mod commands;
 pub(crate) mod disk;
 mod disk_cache;
 mod distance;
+mod gaps;
 mod loans;
 mod network;
 mod reads;

@@ -74,10 +74,10 @@ fn changes_of_a_hundred_cached_files_cost_few_recalls() {
     let cluster = with_tree();
     let (_proxy, mut far) = distant_mount(&cluster, LATENCY);
     run(far.path(), "cat t/*/*");
-    // The second renewal follows the report of the distance.
+    // These calls include the report of the distance, or follow it.
     let renewals = calls(&cluster, &["events"]);
-    wait::until(PATIENCE, "two renewals", || {
-        calls(&cluster, &["events"]) >= renewals + 2
+    wait::until(PATIENCE, "renewals", || {
+        calls(&cluster, &["events"]) >= renewals + 3
     });
     run(cluster.path(), "for f in t/*/*; do echo new >> $f; done");
     let acknowledgements = calls(&cluster, &["events"]) - renewals;
