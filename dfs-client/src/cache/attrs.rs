@@ -311,7 +311,8 @@ impl Attrs {
         self.time.observe(attr.ctime, now);
         let mut inodes = self.inodes.lock();
         let born = inodes.peek(&attr.inode).and_then(|known| known.born);
-        if born.is_some_and(|born| born != attr.btime) {
+        // A limited client's root changes with its rights.
+        if attr.inode != InodeId::ROOT && born.is_some_and(|born| born != attr.btime) {
             self.reused.note(attr.inode);
         } else if let Some(known) = inodes.get_mut(&attr.inode) {
             let is_older = source.deferred == 0 && source.index < known.index;

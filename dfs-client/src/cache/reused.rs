@@ -1,7 +1,7 @@
 //! The inode ids that have passed to another file.
 //!
 //! A cluster that is restored from disk images repeats ids. A client that was away may still have the
-//! earlier file open, or a program in the earlier directory. The birth time tells the two apart.
+//! earlier file open, or a program in the earlier directory. The birth time distinguishes the two.
 
 use dfs_proto::id::InodeId;
 use parking_lot::RwLock;
