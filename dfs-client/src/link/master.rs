@@ -304,7 +304,9 @@ impl Master {
         let sent = self.clock.monotonic();
         let round = self.backlog.fenced();
         let polling = link.client.events(within(wait), id, after, seen, report);
-        let reply = target.call(self.unless_restored(&link, id, polling)).await;
+        let reply = target
+            .call(self.unless_restored((&link, wait), id, polling))
+            .await;
         self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
         match reply {
             Ok(Ok(events)) => {

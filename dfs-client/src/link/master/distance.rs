@@ -78,7 +78,7 @@ impl Master {
             .await
     }
 
-    /// Learns the time of the present epoch, for [`Master::is_restored`].
+    /// Learns the time of the present epoch, for [`Master::unless_restored`].
     pub(crate) async fn learn_epoch(&self) -> Option<()> {
         let (session, epoch) = (self.live_session()?.id, self.synced_index() >> COUNTER_BITS);
         let known = *self.distance.epoch.lock();
@@ -89,35 +89,23 @@ impl Master {
         Some(())
     }
 
-    /// Awaits a poll for events. The session counts as ended if [`Master::is_restored`].
+    /// Awaits a poll for events. The session counts as ended if the cluster was restored from images in a gap.
+    ///
+    /// Such a leader can have the session, and repeat the numbers of the epoch and of its events. It would
+    /// recall nothing. The poll therefore also fails if the leader refuses the question.
     pub(super) async fn unless_restored(
         &self,
-        link: &Revised<MasterClient>,
+        (link, wait): (&Revised<MasterClient>, Duration),
         session: SessionId,
         polling: impl Future<Output = Result<Result<Events, FsError>, RpcError>>,
     ) -> Result<Result<Events, FsError>, RpcError> {
-        match polling.await? {
-            Ok(events) if Box::pin(self.is_restored(link, session, &events)).await? => {
-                Ok(Err(FsError::SessionEnded(session)))
-            }
-            reply => Ok(reply),
-        }
-    }
-
-    /// Whether the events after a gap come from a cluster that was restored from images meanwhile.
-    ///
-    /// Such a leader can have the session, and repeat the numbers of the epoch and of its events. It would
-    /// recall nothing.
-    async fn is_restored(
-        &self,
-        link: &Revised<MasterClient>,
-        session: SessionId,
-        events: &Events,
-    ) -> Result<bool, RpcError> {
+        let reply = polling.await?;
         let is_gap = self
             .lease
             .ends_by(self.clock.monotonic().saturating_sub(GAP_MIN))
-            && !events.events.contains(&Event::ForgetAll);
+            && reply
+                .as_ref()
+                .is_ok_and(|reply| !reply.events.contains(&Event::ForgetAll));
         let known = self
             .distance
             .epoch
@@ -125,16 +113,16 @@ impl Master {
             .filter(|(asker, ..)| *asker == session);
         let Some((_, epoch, time)) = known.filter(|_| is_gap && link.revision >= DISTANCE_REVISION)
         else {
-            return Ok(false);
+            return Ok(reply);
         };
-        let times = link.client.epoch_times(within(REPORT_MAX), session).await?;
-        Ok(times.is_ok_and(|times| {
-            times
-                .answer
-                .0
-                .iter()
-                .any(|one| one.0 == epoch && one.1 != time)
-        }))
+        let times = Box::pin(link.client.epoch_times(within(wait), session)).await?;
+        let is_repeated = |one: &(u64, Timestamp)| one.0 == epoch && one.1 != time;
+        Ok(
+            times.and_then(|times| match times.answer.0.iter().any(is_repeated) {
+                true => Err(FsError::SessionEnded(session)),
+                false => reply,
+            }),
+        )
     }
 
     /// Reports the distances, unless the leader has them.
