@@ -228,7 +228,7 @@ impl OpenFile {
     ) -> Option<Result<u64, Error>> {
         let len = u32::try_from(data.len()).ok()?;
         let may = self.file.may_write() && !self.file.is_between_sessions();
-        if !may || !self.core.try_room(len) {
+        if !may || self.file.check_shortage().is_err() || !self.core.try_room(len) {
             return None;
         }
         let Some(charge) = self.file.try_charge(len) else {

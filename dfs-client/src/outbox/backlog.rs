@@ -221,8 +221,8 @@ impl Backlog {
     /// Removes the first `count` entries. If newer work had some `set_aside`, so is the rest of their session.
     pub(crate) fn remove(&self, count: usize, set_aside: Option<SessionId>) {
         self.update(|state| {
-            state.shortage = None;
             state.unsent.entries.drain(..count);
+            state.shortage.take_if(|_| state.unsent.entries.is_empty());
             state.records.0.drain(..count);
             self.void(state, |_, entry| Some(entry.origin) == set_aside);
             let left = state.unsent.inodes();
@@ -260,6 +260,7 @@ impl Backlog {
         let alters_ancestor = match change {
             Change::Unlink { .. } | Change::Rmdir { .. } | Change::Remove { .. } => return Ok(()),
             Change::SetAttr { set, .. } if set.size.is_some() => return Ok(()),
+            Change::Open { .. } => return Ok(()),
             Change::SetAttr { inode, .. }
             | Change::SetXattr { inode, .. }
             | Change::RemoveXattr { inode, .. } => places.contains_key(inode),
@@ -272,6 +273,26 @@ impl Backlog {
             true => Err(shortage.clone()),
             false => Ok(()),
         }
+    }
+
+    /// Like [`Backlog::check_shortage`], for a write to this data version of a file. Returning space may
+    /// reach the write before the entries. A file that was truncated meanwhile can be refilled.
+    pub(crate) fn check_write(&self, inode: InodeId, version: u64) -> Result<(), FsError> {
+        let state = self.state.lock();
+        let mut stamps = state
+            .unsent
+            .entries
+            .iter()
+            .flat_map(|entry| &entry.step.found);
+        let would_conflict = |_: &FsError| {
+            let first = stamps.find(|stamp| stamp.inode == inode);
+            first.is_some_and(|stamp| stamp.version == Some(version))
+        };
+        state
+            .shortage
+            .clone()
+            .filter(would_conflict)
+            .map_or(Ok(()), Err)
     }
 
     /// Waits until a condition of the backlog holds.

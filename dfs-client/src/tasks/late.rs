@@ -125,10 +125,12 @@ pub(super) async fn deliver(core: &Core, table: &Table, session: &Arc<Session>) 
             Error::Refused(refusal) => !matches!(refusal, FsError::SyncFirst(_)),
             _ => false,
         };
-        backlog.note_shortage(match &error {
-            Error::Refused(full @ FsError::NoSpace(_)) if is_lasting => Some(full.clone()),
-            _ => None,
-        });
+        if is_lasting {
+            backlog.note_shortage(match &error {
+                Error::Refused(full @ FsError::NoSpace(_)) => Some(full.clone()),
+                _ => None,
+            });
+        }
         let unsent = backlog.unsent();
         if is_lasting
             && !backlog.is_interrupted()

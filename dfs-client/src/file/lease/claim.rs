@@ -57,6 +57,7 @@ impl File {
         let len = u32::try_from(data.len()).expect("at most a few MiB");
         let until = Instant::now() + self.core.settings.operation_timeout;
         self.settled().await?;
+        self.check_shortage()?;
         let (mut charge, mut write_through) = (None, false);
         let mut errors = self.error_count();
         let mut may = self.may_write();

@@ -162,9 +162,11 @@ impl Master {
         }
         if changes_names(change) {
             self.lost.check_program(change)?;
-            if self.backlog.is_pending() {
-                self.backlog.check_shortage(change, &modified_by(change))?;
-            }
+        }
+        // A commit sends writes that have returned, so it belongs to no call.
+        let is_of_call = modifies(change) && !matches!(change, Change::Commit { .. });
+        if is_of_call && self.backlog.is_pending() {
+            self.backlog.check_shortage(change, &modified_by(change))?;
         }
         let (stamp, after) = (self.lease.stamp(), self.settings.operation_timeout);
         let Ok(taken) = timeout(after, session.tickets.take(releases_lease(change))).await else {
@@ -173,8 +175,6 @@ impl Master {
         if modifies(change) || matches!(change, Change::Lock { .. } | Change::Unlock { .. }) {
             self.check_round(session, round)?;
         }
-        // A commit sends writes that have returned, so it belongs to no call.
-        let is_of_call = modifies(change) && !matches!(change, Change::Commit { .. });
         if is_of_call {
             Call::note_sent(true)?;
         }

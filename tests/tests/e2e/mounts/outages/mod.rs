@@ -274,7 +274,17 @@ mod waiting {
         });
         let old = cluster.path().join("old");
         fs::write(&old, "old").expect("is written");
+        let notes = [0, 1].map(|mount: usize| cluster.mounts[mount].path().join("notes/today"));
+        fs::create_dir(cluster.path().join("notes")).expect("is made");
+        fs::write(&notes[0], "first ").expect("is written");
+        let append = |bytes: &[u8]| {
+            File::options()
+                .append(true)
+                .open(&notes[0])?
+                .write_all(bytes)
+        };
         let [ours, theirs] = close_unsent(&cluster);
+        append(b"early").expect("is deferred");
         // The minions are frozen, so this moves the file to the backlog.
         fs::read_dir(theirs.with_file_name(""))
             .expect("opens")
@@ -299,7 +309,10 @@ mod waiting {
         ];
         assert!(changes.iter().all(Result::is_err), "{changes:?}");
         shell::ok(&format!("rm {ballasts}"));
+        // So would a write that gets the space first.
+        wait::until(PATIENCE, "an append", || append(b" late").is_ok());
         await_content(&theirs);
+        assert_eq!(fs::read(&notes[1]).expect("reads"), b"first early late");
         cluster.end();
     }
 }
