@@ -4,7 +4,6 @@ use super::local::{Local, decline, real, say};
 use crate::{
     failure::{Failure, machine},
     launch::Daemon,
-    obstacle::Obstacle,
     place,
     setup::{
         disks::{self, Disk},
@@ -119,7 +118,11 @@ pub(super) async fn add(
     }
     let after = local.await_report(dir, true).await?;
     if Disk::at(dir).is_none() {
-        return Err(Obstacle::NotRegistered(local.part.daemon.log()).into());
+        return decline(format!(
+            "the minion sees another disk at {}, because new mounts do not reach it: restart \
+             dfs-minion, and repeat this command",
+            shell_word(dir)
+        ));
     }
     // A disk that returns at another path leaves its earlier one.
     let has = |minion: &Option<MinionStatus>, folder: &PathBuf| {

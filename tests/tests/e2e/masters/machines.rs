@@ -126,6 +126,10 @@ mod waiting_as_root {
         c.fails("dfs disk remove var/lib/dfs/minion", "last disk");
         c.fails("dfs disk add mnt/dfs/inside", "inside a dfs mount");
         c.ok("dfs disk add 'second disk/'; dfs disk add './second disk'");
+        c.fails(
+            "unshare --mount sh -c 'mount -t tmpfs new second*; dfs disk add second*'",
+            "sees another disk",
+        );
         c.fails("dfs disk remove var/lib/dfs/minion", "only copy");
         a.ok("dfs policy remove mnt/dfs");
         c.until("dfs disk remove var/lib/dfs/minion");
