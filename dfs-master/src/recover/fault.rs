@@ -109,7 +109,7 @@ pub enum RecoverError {
     Keys(#[from] KeyError),
     /// The authority's folder holds an authority other than the exported one.
     #[error(
-        "{} holds a different authority: omit --authority to use that one, or move it away",
+        "{} holds a different authority: move it away, or omit --authority if it belongs to this file system",
         .0.display()
     )]
     OtherAuthority(PathBuf),
