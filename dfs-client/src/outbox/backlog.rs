@@ -7,6 +7,7 @@ use super::{
     entry::{Entry, Places, Unsent},
     unlocked::Unlocked,
 };
+use crate::Program;
 use dfs_host::journal::{Journal, Recorded};
 use dfs_proto::{change::Change, error::FsError};
 use dfs_proto::{
@@ -246,7 +247,7 @@ impl Backlog {
     }
 
     /// Refuses a change of these inodes that would set aside entries which only wait for space. Removals
-    /// and truncations pass, because they make space.
+    /// and truncations pass, because they make space, but not the clean-up of a program with such entries.
     pub(crate) fn check_shortage(
         &self,
         change: &Change,
@@ -257,19 +258,39 @@ impl Backlog {
             return Ok(());
         };
         let (places, stamped) = (&state.unsent.places.0, state.unsent.inodes());
-        let alters_ancestor = match change {
-            Change::Unlink { .. } | Change::Rmdir { .. } | Change::Remove { .. } => return Ok(()),
+        let is_place = |entry| {
+            places
+                .values()
+                .any(|place| (&place.parent, &place.name) == entry)
+        };
+        let mut writers = state
+            .unsent
+            .entries
+            .iter()
+            .filter_map(|entry| entry.program);
+        let is_of_writer = Program::current().is_some_and(|own| writers.any(|id| id == own.id));
+        let alters_place = match change {
+            Change::Unlink { parent, name }
+            | Change::Rmdir { parent, name }
+            | Change::Remove { parent, name, .. } => match is_of_writer {
+                true => is_place((parent, name)),
+                false => return Ok(()),
+            },
             Change::SetAttr { set, .. } if set.size.is_some() => return Ok(()),
             Change::Open { .. } => return Ok(()),
             Change::SetAttr { inode, .. }
             | Change::SetXattr { inode, .. }
             | Change::RemoveXattr { inode, .. } => places.contains_key(inode),
-            Change::Rename { parent, name, .. } => places
-                .values()
-                .any(|place| (&place.parent, &place.name) == (parent, name)),
+            Change::Rename {
+                parent,
+                name,
+                new_parent,
+                new_name,
+                ..
+            } => is_place((parent, name)) || is_place((new_parent, new_name)),
             _ => false,
         };
-        match alters_ancestor || modified.iter().any(|inode| stamped.contains(inode)) {
+        match alters_place || modified.iter().any(|inode| stamped.contains(inode)) {
             true => Err(shortage.clone()),
             false => Ok(()),
         }
