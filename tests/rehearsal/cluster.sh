@@ -8,7 +8,7 @@ patience=900
 
 # Runs a command with a machine's programs, under the limits of the disks.
 run_on() (
-    echo 0 > "$CGROUP/cgroup.procs"
+    [ -z "${CGROUP:-}" ] || echo 0 > "$CGROUP/cgroup.procs"
     DFS_BIN=$root/$1/bin DFS_TIMEOUT=60s PATH=$root/$1/bin:$PATH on "$@"
 )
 dfs_on() { run_on "$1" dfs "${@:2}"; }
@@ -72,6 +72,12 @@ join_cluster() { # MACHINE ROLE [OPTION of the invitation]
     run_on "$1" "${command[@]}" --no-mount
 }
 
+start_mount() { # MACHINE
+    run_on "$1" setsid -f "$root/$1/bin/dfs-fuse" --master "$(seq -s , -f "$net.%g:7400" 3)" "${mounts[$1]}" \
+        < /dev/null >> "$root/$1/mount.log" 2>&1
+    within "$patience" mountpoint -q "${mounts[$1]}"
+}
+
 start_cluster() { # FOLDER of the programs
     local name
     boot_machines
@@ -82,9 +88,7 @@ start_cluster() { # FOLDER of the programs
     until_healthy
     for name in "${!mounts[@]}"; do
         join_cluster "$name" client --squash-root=no
-        run_on "$name" setsid -f "$root/$name/bin/dfs-fuse" --master "$(seq -s , -f "$net.%g:7400" 3)" "${mounts[$name]}" \
-            < /dev/null >> "$root/$name/mount.log" 2>&1
-        within "$patience" mountpoint -q "${mounts[$name]}"
+        start_mount "$name"
     done
 }
 
