@@ -7,6 +7,7 @@ use dfs_host::journal::{Journal, Recorded, Topic};
 use dfs_proto::{
     block::Copies,
     id::{FilesystemId, InodeId, SessionId},
+    name::Name,
     session::{LockWish, batch::Deferred},
     time::Timestamp,
 };
@@ -118,6 +119,30 @@ pub(crate) enum Record {
 
 impl Topic for Record {
     const LETTER: u8 = b'c';
+}
+
+/// The thread that has made an unsent change. An entry lacks it, because saved entries outlive all threads.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Author {
+    pub(crate) change: (SessionId, u64),
+    pub(crate) program: u32,
+}
+
+impl Topic for Author {
+    const LETTER: u8 = b'a';
+}
+
+/// The source of an unanswered rename. After a crash the call fails, although it may have applied.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Renaming {
+    pub(crate) program: u32,
+    pub(crate) parent: InodeId,
+    pub(crate) name: Name,
+    pub(crate) inode: Option<InodeId>,
+}
+
+impl Topic for Renaming {
+    const LETTER: u8 = b'r';
 }
 
 /// An uncommitted write.

@@ -211,6 +211,7 @@ impl Dfs {
         let Changed::Made { attr, parent: dir } = answer else {
             return Err(Error::Unfitting("to Make or Link".to_owned()));
         };
+        self.core.master.lost.take_rename(parent, name);
         let (now, named) = (self.now(), Some(attr.inode));
         self.core.negative_cache.changed(&dir, Some(name));
         let attrs = &self.core.attrs;
@@ -288,6 +289,7 @@ impl Dfs {
     }
 
     async fn remove(&self, parent: InodeId, name: &Name, change: Change) -> Result<Attr, Error> {
+        self.check_own_name(parent, name).await?;
         let learn = |removed| self.removed(parent, name, removed);
         if let Some(attr) = self
             .defer(parent, &change, |_, reply| learn(Ok(reply)))

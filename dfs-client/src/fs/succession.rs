@@ -10,7 +10,7 @@ use crate::{
     fs::handle::OpenFile,
     link::Session,
     outbox::Entry,
-    record::{Fact, FileId, Fingerprint, Record, SessionRecord, Written},
+    record::{Author, Fact, FileId, Fingerprint, Record, Renaming, SessionRecord, Written},
     settings::Settings,
     tasks::{self, StaleCache},
 };
@@ -58,6 +58,7 @@ pub(super) struct Inheritance {
     entries: BTreeMap<(SessionId, u64), Entry>,
     places: Places,
     folders: Vec<InodeId>,
+    renames: Vec<Renaming>,
     bases: BTreeMap<InodeId, Base>,
     written: BTreeMap<InodeId, Vec<Written<'static>>>,
 }
@@ -118,10 +119,16 @@ impl Inheritance {
                 .map(|base| (base.stamp.inode, base))
                 .collect(),
             folders: Vec::new(),
+            renames: journal.read()?,
             files,
             losses,
             written,
         };
+        for Author { change, program } in journal.read()? {
+            if let Some(entry) = all.entries.get_mut(&change) {
+                entry.program = Some(program);
+            }
+        }
         for write in journal.read::<Written<'_>>()? {
             all.written.entry(write.inode).or_default().push(write);
         }
@@ -209,6 +216,7 @@ impl Inheritance {
     fn pass_losses(&self, core: &Core) -> Vec<InodeId> {
         let (lost, files) = (&core.master.lost, self.unsent());
         lost.record_set_aside(&[], &self.folders);
+        lost.inherit_renames(&self.renames);
         let unsent = files.iter().map(|inode| (Some(*inode), None, true));
         for (inode, unless, refuses_name) in self.losses.iter().copied().chain(unsent) {
             lost.inherit(inode, (unless, refuses_name), core.now());

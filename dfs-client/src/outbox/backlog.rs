@@ -34,7 +34,7 @@ const UNLOCKED_MAX: usize = 64;
 struct State {
     unsent: Unsent,
     /// The entries in the journal, and the places.
-    records: (Vec<Recorded>, Recorded),
+    records: (Vec<[Recorded; 2]>, Recorded),
     /// The saved changes of earlier clients. They follow this client's own, which are newer.
     adopted: Vec<Entry>,
     /// The inodes whose calls wait for the entries.
@@ -112,7 +112,7 @@ impl Backlog {
     fn append(&self, state: &mut State, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
             state.affected.extend(entry.step.inodes());
-            state.records.0.push(self.journal.write(&entry));
+            state.records.0.push(entry.record(&self.journal));
             state.unsent.entries.push(entry);
         }
         self.has_entries
@@ -214,7 +214,7 @@ impl Backlog {
         for (at, (entry, record)) in entries.enumerate() {
             if is_void(at, entry) {
                 entry.step.is_void = true;
-                *record = self.journal.write(entry);
+                *record = entry.record(&self.journal);
             }
         }
     }

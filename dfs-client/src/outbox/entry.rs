@@ -2,8 +2,9 @@
 //!
 //! These types are a format of the journal and the disk: see docs/internals/on-disk.md.
 
+use crate::record::Author;
 use bytes::Bytes;
-use dfs_host::journal::Topic;
+use dfs_host::journal::{Journal, Recorded, Topic};
 use dfs_proto::{
     block::Copies,
     change::{Change, CommitBytes, FileCommit},
@@ -93,6 +94,15 @@ impl Entry {
             durable: false,
         };
         Entry::new(change, time, found.inode, vec![found])
+    }
+
+    /// Writes the entry and its author to the journal.
+    pub(super) fn record(&self, journal: &Journal) -> [Recorded; 2] {
+        let change = (self.origin, self.step.number);
+        let author = self
+            .program
+            .map(|program| journal.write(&Author { change, program }));
+        [journal.write(self), author.unwrap_or_default()]
     }
 
     /// The size of the content.

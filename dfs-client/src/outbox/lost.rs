@@ -7,7 +7,7 @@ use super::entry::Entry;
 use crate::program::Program;
 use crate::{
     error::Error,
-    record::{Fingerprint, Record},
+    record::{Fingerprint, Record, Renaming},
 };
 use dfs_host::journal::{Journal, Recorded};
 use dfs_proto::{
@@ -96,6 +96,8 @@ struct State {
     names: HashMap<(u32, InodeId, Name), InodeId>,
     /// The folders that have those changes.
     folders: Vec<(InodeId, Recorded)>,
+    /// The renames that a crash has failed, until their program uses the source again.
+    renames: Vec<Renaming>,
     journal: Journal,
 }
 
@@ -186,6 +188,19 @@ impl Losses {
     ) {
         let error = inode.map_or(Error::SessionLost, Error::HandleLost);
         self.0.lock().insert(inode, error, now, terms);
+    }
+
+    pub(crate) fn inherit_renames(&self, renames: &[Renaming]) {
+        self.0.lock().renames.extend_from_slice(renames);
+    }
+
+    /// Takes the calling program's failed rename of this name.
+    pub(crate) fn take_rename(&self, parent: InodeId, name: &Name) -> Option<Renaming> {
+        let source = (Program::current()?.id, parent, name);
+        let renames = &mut self.0.lock().renames;
+        renames
+            .extract_if(.., |one| (one.program, one.parent, &one.name) == source)
+            .next()
     }
 
     /// Notes a change at log position `index` that left these attributes.

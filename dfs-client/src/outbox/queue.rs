@@ -28,7 +28,7 @@ pub(crate) struct Queue {
     by_inode: HashMap<InodeId, u64>,
     journal: Journal,
     /// The entries in the journal.
-    records: VecDeque<Recorded>,
+    records: VecDeque<[Recorded; 2]>,
 }
 
 impl Queue {
@@ -59,7 +59,7 @@ impl Queue {
         self.last += 1;
         self.bytes += entry.bytes();
         entry.step.number = self.last;
-        self.records.push_back(self.journal.write(&entry));
+        self.records.push_back(entry.record(&self.journal));
         self.by_inode
             .extend(entry.step.inodes().map(|inode| (inode, self.last)));
         self.entries.push_back((now, entry));

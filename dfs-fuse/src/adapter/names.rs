@@ -231,6 +231,7 @@ impl Adapter {
         let (replier, moved) = (self.replier.clone(), new_name.clone());
         let exchanged = (mode == RenameMode::Exchange).then(|| name.clone());
         let source = dfs.last_named(asked.inode, &name);
+        let record = dfs.record_rename(asked.inode, &name);
         let target = self.pinnable(to, &new_name);
         let references = replier.references.clone();
         let work = async move {
@@ -249,6 +250,7 @@ impl Adapter {
         };
         self.answers.later(asked, reply, work, move |reply, ()| {
             replier.moved(reply, (to, &moved), (asked.inode, exchanged.as_ref()));
+            drop(record);
         });
     }
 

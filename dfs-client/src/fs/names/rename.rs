@@ -5,8 +5,11 @@ use crate::{
     file::ignore_quota_error,
     fs::Dfs,
     link::{Reply, Source},
+    program::Program,
+    record::Renaming,
     write::OTHERS_SYNC,
 };
+use dfs_host::journal::Recorded;
 use dfs_proto::{
     attr::{Attr, FileKind},
     change::{Change, Changed, RenameMode},
@@ -27,6 +30,7 @@ impl Dfs {
         new_name: &Name,
         mode: RenameMode,
     ) -> Result<(), Error> {
+        self.check_own_name(parent, name).await?;
         self.flush_source((parent, name), (new_parent, new_name))
             .await?;
         let change = Change::Rename {
@@ -63,6 +67,27 @@ impl Dfs {
             }
         };
         learn(renamed)
+    }
+
+    /// Records the source of a rename in the journal. Hold the result until the program has the answer.
+    pub fn record_rename(&self, parent: InodeId, name: &Name) -> Option<Recorded> {
+        Some(self.core.master.journal.write(&Renaming {
+            program: Program::current()?.id,
+            parent,
+            name: name.clone(),
+            inode: self.last_named(parent, name),
+        }))
+    }
+
+    /// Stops the clean-up after a rename that a crash has failed, if the source names another file by now.
+    /// That may be another client's lock file.
+    pub(super) async fn check_own_name(&self, parent: InodeId, name: &Name) -> Result<(), Error> {
+        if let Some(failed) = self.core.master.lost.take_rename(parent, name)
+            && failed.inode != Some(Box::pin(self.lookup(parent, name)).await?.inode)
+        {
+            return Err(Error::HandleLost(failed.inode.unwrap_or(parent)));
+        }
+        Ok(())
     }
 
     /// Caches the outcome of a rename.

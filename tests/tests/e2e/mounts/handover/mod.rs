@@ -1,6 +1,7 @@
 //! Tests that programs keep their files and locks while a mount's process is reloaded or killed.
 
 mod crashes;
+mod lock_files;
 mod reloads;
 
 use dfs_tests::{cluster::Cluster, kernel, process::binary, shell, wait};

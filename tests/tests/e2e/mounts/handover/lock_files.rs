@@ -1,0 +1,77 @@
+//! Tests that a program's clean-up after a crash of its mount spares another mount's lock file.
+
+use super::{await_requests, crash, kill};
+use dfs_tests::{cluster::Cluster, kernel, logs, shell, wait};
+use std::{fs, io, thread};
+
+fn is_eio(result: io::Result<()>) -> bool {
+    result.is_err_and(|error| error.raw_os_error() == Some(libc::EIO))
+}
+
+fn two_mounts() -> Cluster {
+    let mut cluster = Cluster::with_mounts(2);
+    cluster.announce(&[logs::MASTER_DOWN, logs::MOUNT_DOWN, logs::SESSION_LOST].concat());
+    cluster
+}
+
+/// Crashes the first mount in a rename of the directory `lock`, which the program then removes.
+/// The second mount runs one script before, and one while the answer is unread. Returns whether `lock` is left.
+fn is_lock_left(before: &str, meanwhile: &str) -> bool {
+    let mut cluster = two_mounts();
+    let [here, there] = cluster.paths();
+    shell::ok(&format!(
+        "cd {there:?}; {before}; cd {here:?}; ls -l . lock done"
+    ));
+    cluster.master.freeze();
+    let program = thread::spawn(move || {
+        assert!(is_eio(fs::rename(here.join("lock"), here.join("done"))));
+        fs::remove_dir(here.join("lock"))
+    });
+    await_requests(&cluster, 1);
+    cluster.mounts[0].daemon().freeze();
+    cluster.master.thaw();
+    shell::ok(&format!("cd {there:?}; {meanwhile}"));
+    crash(&mut cluster);
+    let is_refused = is_eio(program.join().expect("succeeds"));
+    assert_eq!(there.join("lock").exists(), is_refused);
+    cluster.end();
+    is_refused
+}
+
+#[test]
+fn the_clean_up_of_a_rename_that_applied_in_a_crash_spares_the_next_lock() {
+    assert!(is_lock_left(
+        "mkdir lock done",
+        "until mkdir lock 2> /dev/null; do sleep 0.05; done"
+    ));
+}
+
+#[test]
+fn the_clean_up_of_a_rename_that_did_not_apply_removes_its_own_lock() {
+    assert!(!is_lock_left("mkdir -p lock done/occupied", "true"));
+}
+
+#[test]
+fn the_clean_up_of_a_lock_that_a_successor_has_set_aside_spares_the_real_one() {
+    let mut cluster = two_mounts();
+    cluster.announce(&["cannot be continued", "the session ended"]);
+    let [here, there] = cluster.paths().map(|path| path.join("new"));
+    fs::create_dir(&here).unwrap();
+    shell::ok(&format!("cd {here:?}; echo first > first; sync first ."));
+    fs::write(here.join("warm"), "warm").unwrap();
+    cluster.master.freeze();
+    fs::create_dir(here.join("lock")).unwrap();
+    let supervisor = cluster.mounts[0].daemon().first_pid();
+    kernel::signal(supervisor, libc::SIGSTOP).unwrap();
+    kill(&mut cluster);
+    cluster.master.kill();
+    cluster.start_master();
+    fs::create_dir(there.join("lock")).unwrap();
+    kernel::signal(supervisor, libc::SIGCONT).unwrap();
+    wait::until(wait::PATIENCE, "the conflict", || {
+        here.with_file_name("dfs-conflicts").exists()
+    });
+    assert!(is_eio(fs::remove_dir(here.join("lock"))));
+    assert!(there.join("lock").exists());
+    cluster.end();
+}
