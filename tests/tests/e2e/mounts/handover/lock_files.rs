@@ -2,7 +2,7 @@
 
 use super::{await_requests, crash, kill};
 use dfs_tests::{cluster::Cluster, kernel, logs, shell, wait};
-use std::{fs, io, thread};
+use std::{fs, io, sync::mpsc, thread, time::Duration};
 
 fn is_eio(result: io::Result<()>) -> bool {
     result.is_err_and(|error| error.raw_os_error() == Some(libc::EIO))
@@ -51,16 +51,37 @@ fn the_clean_up_of_a_rename_that_did_not_apply_removes_its_own_lock() {
     assert!(!is_lock_left("mkdir -p lock done/occupied", "true"));
 }
 
+/// Makes `lock` in a new folder while the master is frozen. A busy mount may have no lease just then,
+/// and waits instead of deferring the change. The master then thaws.
+fn defers_lock(cluster: &Cluster, folder: &str) -> bool {
+    let (folder, master) = (cluster.path().join(folder), cluster.master.pid());
+    fs::create_dir(&folder).expect("succeeds");
+    fs::write(folder.join("first"), "").expect("succeeds");
+    fs::File::open(&folder)
+        .and_then(|folder| folder.sync_all())
+        .expect("succeeds");
+    cluster.master.freeze();
+    let (done, waiting) = mpsc::sync_channel(1);
+    let watch = thread::spawn(move || {
+        let thaw = |_: &_| kernel::signal(master, libc::SIGCONT).expect("succeeds");
+        waiting
+            .recv_timeout(Duration::from_secs(1))
+            .inspect_err(thaw)
+    });
+    fs::create_dir(folder.join("lock")).expect("succeeds");
+    let _ = done.send(());
+    watch.join().expect("succeeds").is_ok()
+}
+
 #[test]
 fn the_clean_up_of_a_lock_that_a_successor_has_set_aside_spares_the_real_one() {
     let mut cluster = two_mounts();
     cluster.announce(&["cannot be continued", "the session ended"]);
-    let [here, there] = cluster.paths().map(|path| path.join("new"));
-    fs::create_dir(&here).unwrap();
-    shell::ok(&format!("cd {here:?}; echo first > first; sync first ."));
-    fs::write(here.join("warm"), "warm").unwrap();
-    cluster.master.freeze();
-    fs::create_dir(here.join("lock")).unwrap();
+    let folder = (0..20)
+        .map(|n| n.to_string())
+        .find(|name| defers_lock(&cluster, name))
+        .unwrap();
+    let [here, there] = cluster.paths().map(|path| path.join(&folder));
     let supervisor = cluster.mounts[0].daemon().first_pid();
     kernel::signal(supervisor, libc::SIGSTOP).unwrap();
     kill(&mut cluster);
