@@ -1,6 +1,7 @@
 //! Client of the master's admin service: connects with a deadline, sends requests, resolves paths.
 
 pub(crate) mod leader;
+pub(crate) mod outage;
 mod paths;
 pub(crate) mod patience;
 

@@ -1,18 +1,12 @@
 //! Master connection for `dfs check` that reconnects and retries across a master restart.
 
 use crate::{
-    admin::{Admin, ask_patiently},
+    admin::{Admin, ask_patiently, outage::Outage},
     args,
     failure::Failure,
     place,
 };
 use dfs_proto::{id::BlockId, service::BlockRecord};
-use std::time::Duration;
-use tokio::time::sleep;
-
-/// Maximum attempts to reconnect to the master.
-const ATTEMPTS: usize = 40;
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A master connection that reconnects.
 pub(super) struct Asker<'a> {
@@ -28,23 +22,22 @@ impl Asker<'_> {
         Ok(Asker { master, admin })
     }
 
-    /// Runs `call`, reconnecting and retrying while the master is unreachable.
+    /// Runs `call`, reconnecting and retrying during a failover or a restart.
     pub(super) async fn ask<T>(
         &mut self,
         mut call: impl AsyncFnMut(&Admin) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        for _ in 0..ATTEMPTS {
+        let mut outage = Outage::default();
+        loop {
             match call(&self.admin).await {
-                Err(Failure::Unreachable { .. }) => {}
-                answer => return answer,
+                Ok(answer) => return Ok(answer),
+                Err(failure) => outage.pause(failure).await?,
             }
-            sleep(RETRY_DELAY).await;
             let masters = place::masters(self.master)?;
             if let Ok(admin) = Admin::reach(masters, self.master.timeout).await {
                 self.admin = admin;
             }
         }
-        call(&self.admin).await
     }
 
     /// Returns the records of the given blocks, omitting unknown blocks.

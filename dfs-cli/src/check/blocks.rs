@@ -7,7 +7,7 @@ use super::{
     minions::Minions,
 };
 use crate::{
-    admin::{ask_patiently, if_offered},
+    admin::{Admin, ask_patiently, if_offered},
     failure::Failure,
 };
 use dfs_host::progress::{Progress, Unit};
@@ -241,7 +241,7 @@ async fn compare(
     };
     let spares_before = match records.len() < held.len() {
         true => {
-            if_offered(asker.admin.fleet().await)?
+            if_offered(asker.ask(Admin::fleet).await)?
                 .unwrap_or_default()
                 .spares_before
         }

@@ -1,11 +1,16 @@
 //! Follows a master's long work on a tree, across changes of the leader.
 
-use crate::{admin::Admin, args, deadline, failure::Failure, place::Place};
+use crate::{
+    admin::{Admin, outage::Outage},
+    args, deadline,
+    failure::Failure,
+    place::Place,
+};
 use dfs_host::progress::{Progress, Unit};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-/// The pause between two questions about the progress, and before a new connection.
+/// The pause between two questions about the progress.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// A connection that follows the leader.
@@ -29,17 +34,12 @@ impl Job {
         &mut self,
         mut call: impl AsyncFnMut(&Admin) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut failed = None;
+        let mut outage = Outage::default();
         loop {
-            let failure = match call(&self.admin).await {
+            match call(&self.admin).await {
                 Ok(answer) => return Ok(answer),
-                Err(failure) => failure,
-            };
-            let may_pass = failure.is_failover() || matches!(failure, Failure::Unreachable { .. });
-            if !may_pass || failed.get_or_insert_with(Instant::now).elapsed() > deadline::USUAL {
-                return Err(failure);
+                Err(failure) => outage.pause(failure).await?,
             }
-            sleep(PAUSE).await;
             // A relay answers only about inodes that its link has found.
             if let Ok(admin) = Admin::of_place(&self.place, self.timeout).await
                 && admin.find(&self.place, true).await.is_ok()

@@ -2,7 +2,7 @@
 
 use super::{json, page, reach::check_reach};
 use crate::{
-    admin::Admin,
+    admin::{Admin, outage::Outage},
     args,
     failure::{Failure, machine},
     history::space::Summary,
@@ -66,9 +66,14 @@ pub(crate) async fn after_start(
     masters: usize,
     minions: usize,
 ) -> Result<String, Failure> {
-    // A leader that had lost its majority may resign just as the other masters return.
-    let settled = Admin::inquire(master, async |admin| settle(admin, masters, minions).await);
-    Ok(settled.await?.1)
+    let mut outage = Outage::default();
+    loop {
+        match Admin::inquire(master, async |admin| settle(admin, masters, minions).await).await {
+            // Masters that start together on a slow machine may need several elections.
+            Err(failure) if masters > 1 => outage.pause(failure).await?,
+            settled => return Ok(settled?.1),
+        }
+    }
 }
 
 async fn settle(admin: &Admin, masters: usize, minions: usize) -> Result<String, Failure> {

@@ -11,9 +11,9 @@ id_of() { dfs master list --json | python3 -c "import json, sys; print(*[m['memb
 dfs up --masters 3 | grep ^healthy; whole; seq 100000 > dfs/numbers; sync dfs/numbers
 "#;
 
-/// Forwards the socket `argv[1]` to `argv[2]`, and closes the first link at request `argv[3]`.
+/// Forwards the socket `argv[1]` to `argv[2]`, and closes the first `argv[4]` links at request `argv[3]`.
 const CLOSING_PROXY: &str = r#"
-import os, select, socket, sys, threading
+import itertools, os, select, socket, sys, threading
 def forward(near, requests):
     with near, socket.socket(socket.AF_UNIX) as far:
         far.connect(sys.argv[2])
@@ -22,16 +22,16 @@ def forward(near, requests):
             source = select.select([near, far], [], [])[0][0]
             requests -= source is near and last is far
             if requests == 0:
-                return os.mkdir(sys.argv[1] + ".closed")
+                return os.makedirs(sys.argv[1] + ".closed", exist_ok=True)
             if not (data := source.recv(65536)):
                 return
             (far if source is near else near).sendall(data)
             last = source
-listener, requests = socket.socket(socket.AF_UNIX), int(sys.argv[3])
+listener = socket.socket(socket.AF_UNIX)
 listener.bind(sys.argv[1] + ".new"); listener.listen(); os.rename(sys.argv[1] + ".new", sys.argv[1])
-while True:
+for link in itertools.count():
+    requests = int(sys.argv[3]) if link < int(sys.argv[4]) else -1
     threading.Thread(target=forward, args=(listener.accept()[0], requests)).start()
-    requests = -1
 "#;
 
 fn in_a_group(script: &str) {
@@ -75,13 +75,22 @@ mod as_root {
     fn commands_repeat_a_request_whose_link_closes() {
         in_a_group(&format!(
             r#"closing() {{
-                dfs master lead master; python3 -c '{CLOSING_PROXY}' $1 "$DATA/master/socket" $2 & proxy=$!
+                dfs master lead master; python3 -c '{CLOSING_PROXY}' $1 "$DATA/master/socket" $2 1 & proxy=$!
                 soon "test -S $1"; dfs "${{@:3}}" --master unix:$PWD/$1 > said; kill $proxy; test -d $1.closed
             }}
             closing list 1 master list; grep '3 of 3 answer' said
             closing choice 1 master lead master-2; grep 'master-2 leads' said
             closing handover 2 master lead master-3; grep 'master-3 leads' said
             closing status 2 status --details; grep master-3 said"#
+        ));
+    }
+
+    #[test]
+    fn up_waits_through_a_series_of_closed_links() {
+        in_a_group(&format!(
+            r#"dfs master lead master; cd "$DATA/master"; mv socket behind
+            python3 -c '{CLOSING_PROXY}' socket behind 1 20 & proxy=$!
+            soon 'test -S socket'; cd -; dfs up | grep '^mounted'; test -d "$DATA/master/socket.closed"; kill $proxy"#
         ));
     }
 
