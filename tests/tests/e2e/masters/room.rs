@@ -5,10 +5,14 @@ use dfs_tests::cluster::{Machine, Machines};
 
 const DATA: &str = "var/lib/dfs/master";
 
+fn resize(free_mib: u32) -> String {
+    format!(
+        "mount -o remount,size=$(( $(df -m --output=used {DATA} | tail -1) + {free_mib} ))m {DATA}"
+    )
+}
+
 fn leave_free(machine: &Machine, mib: u32) {
-    machine.ok(&format!(
-        "mount -o remount,size=$(( $(df -m --output=used {DATA} | tail -1) + {mib} ))m {DATA}"
-    ));
+    machine.ok(&resize(mib));
 }
 
 /// Writes files that the tables hold inline.
@@ -45,13 +49,17 @@ mod waiting_as_root {
         all.iter().for_each(|one| until_tables(one, "-ge 12"));
         // The start would purge a longer log, and so make room for the image.
         c.until(&format!("test $(du -sm {DATA}/log | cut -f1) -le 7"));
+        // A member that was catching up would retain the log for a minute.
+        until_whole(a);
         kill(c, "master");
         leave_free(c, 7);
-        // The next entries exceed an absent member's share of the disk.
-        leave_free(a, 12);
-        let needed = a.ok(&format!("ls {DATA}/log/*.seg | tail -1"));
         write(a, 3000..3750);
-        a.until(&format!("test ! -e {}", needed.trim()));
+        // These entries take at least three segments, which exceeds an absent member's quarter of the free space.
+        // A purge of older entries frees space at any time, so each poll takes it away again.
+        a.until(&format!(
+            "{}; test $(ls {DATA}/log/*.seg | wc -l) -le 2",
+            resize(8)
+        ));
         leave_free(a, 56);
         start(c, "master");
         c.until("grep 'no room for an image' var/log/dfs/master.log");
