@@ -95,6 +95,14 @@ mod as_root {
     }
 
     #[test]
+    fn check_waits_through_a_series_of_closed_links() {
+        in_a_group(&format!(
+            r#"dfs master lead master; python3 -c '{CLOSING_PROXY}' link "$DATA/master/socket" 2 45 & proxy=$!
+            soon 'test -S link'; dfs check --quick --master unix:$PWD/link; test -d link.closed; kill $proxy"#
+        ));
+    }
+
+    #[test]
     fn down_detaches_a_mount_that_names_all_masters() {
         in_a_group(
             r#"mkdir second; dfs mount second --master "$(head -qn 1 "$DATA"/master*/address | paste -sd,)"
