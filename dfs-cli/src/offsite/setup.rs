@@ -227,7 +227,7 @@ async fn schedule(
     TIMER
         .install((words, &args.master), "", (Duration::from_secs(1), asking))
         .await?;
-    match state.and_then(|state| state.complete) {
+    match state {
         None => print(out, format!("the first backup has started; then {plan}")),
         Some(_) => print(out, format!("this machine takes its turn at {plan}")),
     }

@@ -185,6 +185,20 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn only_the_first_timer_announces_the_first_backup() {
+        shell::ok_in_namespaces(
+            r#"mount -t tmpfs tmpfs /run; mkdir -p /run/{systemd/system,upper,work,test/bin}; cd /run/test
+            mount -t overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work etc /etc
+            for own in /var/lib /var/cache; do mount -t tmpfs tmpfs $own; done
+            rm -rf /etc/dfs; mkdir -p /etc/systemd/system; ln -s /bin/true bin/systemctl
+            export XDG_STATE_HOME=$PWD/state PATH=$PWD/bin:$DFS_BIN:$PATH
+            dfs up m --data data --minions 1; export DFS_MASTER=$(head -n 1 data/master/address)
+            dfs offsite init $PWD/repository --key key | grep 'first backup has started'
+            dfs offsite join key | grep 'takes its turn'"#,
+        );
+    }
+
+    #[test]
     fn late_failed_and_damaged_backups_raise_alarms_until_their_remedies() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         three_lines([&a, &b, &c]);
