@@ -423,7 +423,7 @@ problems! {
         format!("Restart those programs and check their files. Then run {}.", clear(&host)),
     ).about_mount(&host, &point);
     MountCrashed MOUNT_CRASHED "mount_crashed" { host: String, point: String, age_ms: u64 } => say(
-        format!("The mount {point} on {host} crashed {} ago.", span(age_ms)),
+        format!("The mount {point} on {host} reported a crash {} ago.", span(age_ms)),
         format!("See its log, and check that machine's memory. Then run {}.", clear(&host)),
     ).about_mount(&host, &point);
     MountUnsent MOUNT_UNSENT "mount_unsent" { host: String, point: String } => say(
