@@ -25,3 +25,10 @@ pub fn restart(daemon: &str) -> String {
 pub fn log(daemon: &str) -> String {
     format!("`sudo journalctl -u dfs-{daemon}` (or log/ in the data folder of `dfs up`)")
 }
+
+/// Precedes a remedy that gives up minions or files, while the minions of `hosts` may not know the master's address.
+pub fn redirect(hosts: &str) -> String {
+    format!(
+        "Before you remove anything: if this recovered master has a new address, set it as `master` in /etc/dfs/minion.toml on {hosts}, and restart dfs-minion there."
+    )
+}

@@ -1,10 +1,10 @@
 //! Groups masters, minions, sessions and identities by host name.
 
-use super::duties;
+use super::{duties, recovered};
 use crate::leader::Leader;
 use dfs_proto::{
     error::FsError,
-    id::{BlockId, SessionId},
+    id::SessionId,
     service::{Fleet, IdentityState, MachineStatus, Presence},
 };
 use dfs_trust::Role;
@@ -153,15 +153,12 @@ pub(crate) fn find(leader: &Leader, name: &str) -> Result<MachineStatus, FsError
 
 /// The machines, with the findings that the status has no field for.
 pub(crate) fn fleet(leader: &Leader) -> Result<Fleet, FsError> {
-    let recovered = leader
-        .recovered
-        .filter(|_| leader.repair.may_be_lost(BlockId(0)));
     let reach = leader.reach.lock().clone();
     Ok(Fleet {
         machines: list(leader)?,
         reach,
-        notes: duties::notes(leader),
+        notes: recovered::qualify(leader, duties::notes(leader)),
         backed_up: leader.machines().backup.map(|(at, _)| at),
-        spares_before: recovered.map_or(0, |recovered| recovered.epoch),
+        spares_before: recovered::recent_epoch(leader).unwrap_or(0),
     })
 }

@@ -8,6 +8,7 @@ mod list;
 pub(crate) mod mounts;
 pub(crate) mod notify;
 pub(crate) mod reach;
+pub(crate) mod recovered;
 
 pub(crate) use hindrances::{HANGS_AFTER, hindrances};
 pub(crate) use list::{find, fleet, list};

@@ -223,7 +223,7 @@ impl AdminService {
         all.extend(offsite::alarms(&leader.snapshots)?);
         all.extend(mounts::findings(leader, health.machines).0);
         all.extend(duties::alarms(leader));
-        Ok(all)
+        Ok(machines::recovered::qualify(leader, all))
     }
 
     /// The state of the cluster without the sessions, which are costly to list.

@@ -2,7 +2,7 @@
 
 use super::{
     super::{kill, one_master, past, start, three_lines, until_whole},
-    HEALTHY, READ, WRITE, obey, printed, source, until_ended,
+    HEALTHY, READ, WRITE, await_kind, obey, printed, source, until_ended,
 };
 use dfs_host::report::kind;
 use dfs_tests::{cluster::Machines, process::binary, shell};
@@ -90,6 +90,36 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_group_restored_at_a_new_address_asks_for_that_address_before_any_removal() {
+        let (_machines, [a, b, c, d]) = Machines::named(["a", "b", "c", "d"]);
+        three_lines([&a, &b, &c]);
+        a.ok(WRITE);
+        a.ok("dfs umount mnt/dfs; dfs authority export ../d/authority; dfs backup ../d/saved");
+        [&a, &b, &c].iter().for_each(|one| kill(one, "master"));
+        d.ok(
+            "mkdir -p {etc,run,var/lib,var/log}/dfs; echo 'listen = []' > etc/dfs/master.toml
+              dfs restore saved --data $PWD/var/lib/dfs/master --authority authority",
+        );
+        start(&d, "master");
+        obey(&d, kind::IDENTITIES_UNCONFIRMED, "confirm");
+        let remedy = |kind| await_kind(&d, kind, true).unwrap()["remedy"].to_string();
+        for remedy in [kind::MINION_DEAD, kind::BLOCKS_UNREADABLE].map(remedy) {
+            assert!(remedy.starts_with("\"Before you remove"), "{remedy}");
+            assert!(remedy.contains("minion.toml on a, b, c,"), "{remedy}");
+        }
+        for one in [&a, &b, &c] {
+            kill(one, "minion");
+            one.ok(&format!(
+                r#"sed -i '/^master *=/d' etc/dfs/minion.toml; echo 'master = ["{}:7400"]' >> etc/dfs/minion.toml"#,
+                d.host().address()
+            ));
+            start(one, "minion");
+        }
+        until_ended(&d, kind::MINION_DEAD);
+        until_ended(&d, kind::BLOCKS_UNREADABLE);
+    }
+
+    #[test]
     fn a_lone_master_without_its_second_machine() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         one_master(&[&a, &b]);
@@ -104,6 +134,7 @@ mod waiting_as_root {
         kill(&a, "master");
         start(&a, "master");
         printed(&a, kind::MINION_DEAD, "minion remove 2");
+        a.ok("dfs status > said || true; grep 'is dead' said; ! grep recovered said");
         obey(&a, kind::MASTER_UNCONFIRMED, "minion remove 2");
         until_ended(&a, kind::MINION_DEAD);
         start(&b, "minion");
