@@ -97,7 +97,7 @@ mod as_root {
     #[test]
     fn check_waits_through_a_series_of_closed_links() {
         in_a_group(&format!(
-            r#"dfs master lead master; python3 -c '{CLOSING_PROXY}' link "$DATA/master/socket" 2 45 & proxy=$!
+            r#"dfs master lead master; python3 -c '{CLOSING_PROXY}' link "$DATA/master/socket" 1 45 & proxy=$!
             soon 'test -S link'; dfs check --quick --master unix:$PWD/link; test -d link.closed; kill $proxy"#
         ));
     }
