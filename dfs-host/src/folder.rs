@@ -104,6 +104,15 @@ pub fn create_file(path: &Path) -> io::Result<File> {
     }
 }
 
+/// Whether `name` is left from an interrupted replacement of one of a daemon's `files`.
+/// Such a draft has no valid state, so it must not make a folder count as used.
+pub fn is_draft(name: &str, files: &[&str]) -> bool {
+    name.starts_with(dfs_trust::DRAFT_PREFIX)
+        || name
+            .strip_suffix(".new")
+            .is_some_and(|file| files.contains(&file))
+}
+
 /// Closes an existing data folder to other users.
 ///
 /// The entries `names` belong to the daemon if the file `marker` exists. All other entries keep

@@ -4,7 +4,10 @@
 //! else, and again with `made` set once log and tables exist. An interrupted first start is
 //! therefore redone, while a folder that lost its log, tables or marker is rejected.
 
-use dfs_host::disk::{self, Disk};
+use dfs_host::{
+    disk::{self, Disk},
+    folder::is_draft,
+};
 use dfs_proto::{id::FilesystemId, wire::Remembered};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -23,6 +26,8 @@ const DISCARDED_NEW: &str = "discarded.new";
 const REMOVED: &str = "removed";
 /// This file records a `dfs master keep` whose group has not formed again.
 pub const KEPT: &str = "kept";
+/// This file records that the master has notified `no_leader`, and not yet the end.
+pub const LEADERLESS: &str = "leaderless";
 /// This file has the page's samples of the used space.
 pub const USED_SPACE: &str = "used-space";
 /// The temporary name of [`USED_SPACE`].
@@ -39,16 +44,15 @@ const PINS_FORMAT: u32 = 3;
 const INDEX_FORMAT: u32 = 4;
 /// The member id of a file system's first master.
 pub const FOUNDER: u32 = 1;
-/// Files that an uninitialised folder may contain.
-const OTHERS: [&str; 8] = [
+/// Files that an uninitialised folder may contain, besides drafts.
+const OTHERS: [&str; 7] = [
     Remembered::FILE,
     "lock",
     "address",
     "http",
     "socket",
     USED_SPACE,
-    USED_SPACE_NEW,
-    MARKER_NEW,
+    LEADERLESS,
 ];
 
 /// The contents of the marker.
@@ -195,9 +199,10 @@ pub fn find(disk: &dyn Disk) -> Result<Option<Home>, FolderError> {
             .into_iter()
             .map(|name| format!("tables/{name}")),
     );
+    let own = [&OTHERS[..], &MEMBER_ENTRIES].concat();
     if let Some(other) = names
         .into_iter()
-        .find(|name| !OTHERS.contains(&name.as_str()))
+        .find(|name| !OTHERS.contains(&name.as_str()) && !is_draft(name, &own))
     {
         return Err(FolderError::Foreign(other));
     }
@@ -266,7 +271,7 @@ pub const MEMBER_ENTRIES: [&str; 11] = [
     Remembered::FILE,
     DISCARDED,
     USED_SPACE,
-    USED_SPACE_NEW,
+    FORGETFUL,
     REMOVED,
     MARKER,
 ];
@@ -469,16 +474,45 @@ mod tests {
     }
 
     #[test]
+    fn a_cleared_member_is_empty_whichever_file_or_draft_it_had() {
+        let manual = include_str!("../../docs/internals/on-disk.md");
+        let rows = manual
+            .lines()
+            .skip_while(|line| !line.starts_with("| `dfs-master`"));
+        let cells = rows.map_while(|row| row.split('|').nth(1));
+        let files: Vec<_> = cells
+            .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+            // `dfs join` does not clear the folder of a replaced master.
+            .filter(|name| !name.contains('/') && *name != REPLACED)
+            .collect();
+        assert!(files.contains(&DISCARDED), "{files:?}");
+        let drafts = files.iter().map(|name| format!("{name}.new"));
+        let refused: Vec<_> = (files.iter().map(ToString::to_string))
+            .chain(drafts)
+            .chain([".new-a1B2c3".to_owned()])
+            .filter(|name| !MEMBER_ENTRIES.contains(&name.as_str()))
+            .filter(|name| {
+                let disk = fresh();
+                put(&disk, name, "");
+                !matches!(find(&*disk), Ok(None))
+            })
+            .collect();
+        assert!(refused.is_empty(), "{refused:?}");
+    }
+
+    #[test]
     fn foreign_and_damaged_folders_are_rejected() {
-        let foreign = fresh();
-        put(&foreign, "holiday.jpg", "x");
-        let refused = open(&*foreign, || FilesystemId(9))
-            .expect_err("refused")
-            .to_string();
-        assert!(
-            refused.contains("holiday.jpg") && refused.contains("--data"),
-            "{refused}"
-        );
+        for name in ["holiday.jpg", "thesis.new", "reserve", DISCARDED] {
+            let foreign = fresh();
+            put(&foreign, name, "x");
+            let refused = open(&*foreign, || FilesystemId(9))
+                .expect_err("refused")
+                .to_string();
+            assert!(
+                refused.contains(name) && refused.contains("--data"),
+                "{refused}"
+            );
+        }
 
         let headless = fresh();
         headless.create_folder("log").expect("made");

@@ -144,6 +144,9 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), FileError> {
     written.map_err(FileError::at(path))
 }
 
+/// The start of the temporary names of [`replace_file`]. A killed process can leave such a file.
+pub const DRAFT_PREFIX: &str = ".new-";
+
 /// Replaces a file atomically and durably, also beside other processes that do the same. The new
 /// file has mode 0600, unless `prepare` changes that. A failure leaves no draft.
 pub fn replace_file(
@@ -151,7 +154,7 @@ pub fn replace_file(
     text: &str,
     prepare: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut draft = NamedTempFile::with_prefix_in(".new-", folder_of(path))?;
+    let mut draft = NamedTempFile::with_prefix_in(DRAFT_PREFIX, folder_of(path))?;
     draft.as_file_mut().write_all(text.as_bytes())?;
     prepare(draft.as_file())?;
     draft.as_file().sync_all()?;

@@ -22,7 +22,7 @@ pub use authority::{
     derive::Receipt,
 };
 pub use capability::{BlockKey, BlockKeys, Capability, Refusal, Right, Terms};
-pub use files::{FileError, FileProblem, Invalid, replace_file, write_private};
+pub use files::{DRAFT_PREFIX, FileError, FileProblem, Invalid, replace_file, write_private};
 pub use identity::{
     certificate::{Certificate, Certificates, Generation, Peer},
     credentials::{Credentials, Holding},

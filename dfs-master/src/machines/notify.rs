@@ -3,7 +3,7 @@
 //! The leader logs each notification after the program has succeeded, so a failover loses none. It
 //! repeats one only if it falls between the two steps.
 
-use crate::{leader::Leader, members::Member};
+use crate::{folder::LEADERLESS, leader::Leader, members::Member};
 use dfs_host::{
     report::{Problem, kind, printable},
     task,
@@ -29,9 +29,6 @@ const REDISCOVERY: Duration = Duration::from_secs(10);
 /// An election takes less.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// This file in the master's folder means that it has notified `no_leader`, and not yet the end.
-const LEADERLESS: &str = "leaderless";
 
 type Key = (String, String);
 

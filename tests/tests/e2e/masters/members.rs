@@ -40,6 +40,8 @@ mod waiting_as_root {
         start(&alpha, "master");
         alpha.until("test -e var/lib/dfs/master/removed");
         alpha.until("dfs status > said; grep '^masters ' said");
+        // The master may have ended in the middle of a save, or after it notified `no_leader`.
+        alpha.ok("cd var/lib/dfs/master; touch masters.new leaderless");
         alpha.ok(&delta.ok("dfs invite master"));
         assert_eq!(masters(&alpha).len(), 4);
         let said = beta.ok("dfs revoke alpha");
