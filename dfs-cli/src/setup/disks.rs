@@ -78,7 +78,10 @@ pub(super) fn entries(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
 
 /// Refuses a new data folder with other files, because the minion's user becomes its owner.
 pub(super) fn check_unused(data: &Path) -> Result<(), Failure> {
-    let of_minion = |path: &PathBuf| MINION_ENTRIES.iter().any(|name| path.ends_with(name));
+    let of_minion = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        MINION_ENTRIES.contains(&&*name) || folder::is_draft(&name, &MINION_ENTRIES)
+    };
     match Disk::at(data).is_some() || entries(data)?.iter().all(of_minion) {
         true => Ok(()),
         false => Err(Obstacle::DataInUse(data.display().to_string()).into()),
@@ -208,6 +211,17 @@ pub(super) fn remove(path: &Path) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_drafts_of_a_killed_minion_leave_a_folder_unused() {
+        let disk = tempfile::tempdir().unwrap();
+        for name in ["marker.new", "masters.new", "sealed.new", ".new-a1B2c3"] {
+            File::create(disk.path().join(name)).unwrap();
+            check_unused(disk.path()).expect(name);
+        }
+        File::create(disk.path().join("thesis.new")).unwrap();
+        check_unused(disk.path()).expect_err("a user's file");
+    }
 
     #[test]
     fn an_unreadable_folder_is_not_unused() {
