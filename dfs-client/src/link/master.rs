@@ -476,7 +476,10 @@ impl Master {
     /// Marks the session as ended, and moves its deferred changes to the backlog.
     pub(crate) fn end(&self, session: &Session) {
         if !session.ended.is_cancelled() {
-            tracing::warn!(session = %session.id, "the session ended");
+            // A request of another thread may arrive after the client's own goodbye.
+            if !self.stopped.is_cancelled() {
+                tracing::warn!(session = %session.id, "the session ended");
+            }
             let synced = self.synced_index.load(Ordering::Acquire);
             session.synced.store(synced, Ordering::Release);
             self.interrupt_with(session, || session.ended.cancel());
