@@ -30,6 +30,11 @@ impl Dfs {
         self.core.master.is_silent()
     }
 
+    /// A number that grows whenever data moves to or from a minion. It distinguishes a slow call from a stalled one.
+    pub fn traffic(&self) -> u64 {
+        self.core.minions.traffic()
+    }
+
     /// Waits until the cache holder has the invalidations that a gap has delayed. Returns whether it waited.
     ///
     /// After a gap, a reply can overtake them. The kernel would discard its size at the next one.

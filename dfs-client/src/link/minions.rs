@@ -166,6 +166,8 @@ pub(crate) struct Minions {
     appends: Mutex<stalls::Appends>,
     /// See [`Minions::moved`].
     moved: AtomicU64,
+    /// The completed fetches.
+    fetches: AtomicU64,
 }
 
 impl Minions {
@@ -199,6 +201,7 @@ impl Minions {
             inbound: Mutex::default(),
             appends: Mutex::default(),
             moved: AtomicU64::new(0),
+            fetches: AtomicU64::new(0),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::Minions;
 use crate::link::flow::AT_ONCE;
+use std::sync::atomic::Ordering;
 
 /// A guard that counts bytes as in flight.
 pub(super) struct Transfer<'a> {
@@ -14,6 +15,7 @@ impl Transfer<'_> {
     /// Marks the transfer as completed. A plain drop counts it as abandoned.
     pub(super) fn have_arrived(mut self) {
         self.arrived = true;
+        self.minions.fetches.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -35,6 +37,11 @@ impl Minions {
             bytes,
             arrived: false,
         }
+    }
+
+    /// A number that grows whenever data moves to or from a minion.
+    pub(crate) fn traffic(&self) -> u64 {
+        self.moved() + self.fetches.load(Ordering::Relaxed)
     }
 
     /// Whether read-ahead may start. The limit is doubled, so that prefetches are in flight when
