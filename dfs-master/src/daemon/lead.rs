@@ -3,6 +3,7 @@
 
 use super::{error::DaemonError, listen::Services};
 use crate::{
+    config::Settings,
     folder::{self, Home, Outdated},
     leader::{Leader, ticks},
     leadership::{Leadership, Proposer, unexpected},
@@ -49,7 +50,7 @@ pub(super) async fn begin(
     };
     let filesystem = host.filesystem;
     if founded.is_some() {
-        let (uid, gid) = owner();
+        let (uid, gid) = owner(&host.settings);
         apply(Act::Format {
             filesystem,
             uid,
@@ -100,12 +101,15 @@ pub(super) async fn begin(
 }
 
 /// Returns the owner of a new root directory: the user running the master. A system user maps to
-/// root, because its uid may belong to a different user on other hosts.
-fn owner() -> (u32, u32) {
+/// root, because its uid may belong to a different user on other hosts. The private cluster of `dfs up`
+/// has no other user that could write.
+fn owner(settings: &Settings) -> (u32, u32) {
     const FIRST_REGULAR_UID: u32 = 1000;
+    let is_private = settings.socket.as_deref() == Some("none")
+        && settings.listen.iter().all(|one| one.starts_with("unix:"));
     let us = std::fs::metadata("/proc/self").map(|us| (us.uid(), us.gid()));
     us.ok()
-        .filter(|us| us.0 >= FIRST_REGULAR_UID)
+        .filter(|us| is_private || us.0 >= FIRST_REGULAR_UID)
         .unwrap_or((0, 0))
 }
 
