@@ -77,9 +77,9 @@ impl LogSettings {
     }
 }
 
-/// Makes a debug build abort as the release build does. Unwinding would end only one task, and the
-/// daemon would continue with a broken invariant.
-fn abort_on_panic() {
+/// Makes a panic abort in every build. Unwinding would end only one task, and the program would
+/// continue with a broken invariant.
+pub fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);

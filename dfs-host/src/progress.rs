@@ -68,15 +68,27 @@ impl Progress {
 
     /// Sets the completed amount. A total that proves too small grows with it.
     pub fn at(&self, done: u64) {
-        if self.bar.length().is_some_and(|total| total < done) {
-            self.bar.set_length(done);
-        }
+        self.at_least(done);
         self.bar.set_position(done);
     }
 
     /// Adds to the completed amount.
     pub fn more(&self, by: u64) {
-        self.at(self.bar.position() + by);
+        self.bar.inc(by);
+        self.at_least(self.bar.position());
+    }
+
+    /// Raises the total, if there is one.
+    pub fn at_least(&self, total: u64) {
+        if self.bar.length().is_some_and(|known| known < total) {
+            self.bar.set_length(total);
+        }
+    }
+
+    /// Prints a line on stderr, above the bar.
+    pub fn print(&self, line: &str) {
+        // A closed stderr must not stop the work.
+        let _ = self.bar.suspend(|| writeln!(io::stderr(), "{line}"));
     }
 
     /// Sets the remaining amount. A total that proves too small grows with it.
