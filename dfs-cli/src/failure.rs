@@ -39,6 +39,20 @@ pub(crate) enum Failure {
         /// Why this address was chosen.
         asked: String,
     },
+    /// These masters fell silent during a copy or removal.
+    #[error(
+        "no master answers at {0} any more, so the work is incomplete; see `dfs status`, and repeat the command"
+    )]
+    Abandoned(String),
+    /// A copy or removal has waited this long without any progress.
+    #[error("nothing has moved for {} s, so the work is incomplete; `dfs status` shows missing or full minions, and --timeout waits longer", .0.as_secs())]
+    Stalled(Duration),
+    /// The operands do not fit the command.
+    #[error("{0}")]
+    Usage(&'static str),
+    /// Some files have failed, and each failure is printed already.
+    #[error("some files have failed")]
+    Reported,
     /// A mount has not answered in time. The text has the remedy.
     #[error("{0}")]
     SilentMount(String),
@@ -166,6 +180,11 @@ pub(crate) enum Failure {
         /// The reason and the remedy.
         why: String,
     },
+    /// `dfs up` may not mount on this machine.
+    #[error(
+        "{0}\n`dfs up --no-mount` starts a cluster for `dfs put` and `dfs get`, which need no mount"
+    )]
+    Unmountable(String),
     /// The path is not a dfs mount point.
     #[error("{} is not a dfs mount; `dfs mounts` lists them", .0.display())]
     NoMount(PathBuf),
@@ -228,7 +247,7 @@ pub(crate) enum Failure {
         "this machine has {0} dfs mounts: name the directory to measure, as in `dfs bench DIR`"
     )]
     NoDirectory(usize),
-    /// A signal ended `bench`; the text states the fate of its files.
+    /// A signal ended the command; the text states the fate of its files.
     #[error("interrupted; {0}")]
     Interrupted(String),
     /// The output pipe was closed. The exit code is 0.
@@ -267,6 +286,7 @@ impl Failure {
         match self {
             Failure::OutputClosed => 0,
             Failure::Address(_)
+            | Failure::Usage(_)
             | Failure::Token(_)
             | Failure::NotATime(_)
             | Failure::NotAnInstant(_)
@@ -274,6 +294,7 @@ impl Failure {
             | Failure::NotAbsolute(_)
             | Failure::NoDirectory(_) => 2,
             Failure::Unreachable { .. }
+            | Failure::Abandoned(_)
             | Failure::SilentMount(_)
             | Failure::TokenUnreachable(_)
             | Failure::SeveralClusters(_) => 3,
@@ -301,6 +322,7 @@ impl Failure {
             | Failure::Loop(_)
             | Failure::Machine { .. }
             | Failure::CannotMount { .. }
+            | Failure::Unmountable(_)
             | Failure::NoMount(_)
             | Failure::Busy { .. }
             | Failure::CannotUmount { .. }
@@ -309,6 +331,8 @@ impl Failure {
             | Failure::NotEnded { .. }
             | Failure::Exists(_)
             | Failure::Declined(_)
+            | Failure::Stalled(_)
+            | Failure::Reported
             | Failure::NotRestored => 1,
         }
     }

@@ -27,12 +27,13 @@ mod setup;
 mod status;
 mod text;
 mod top;
+mod transfer;
 mod trust;
 mod up;
 mod why;
 
 use args::{Command, Line};
-use dfs_host::{limits, version};
+use dfs_host::{limits, logs, version};
 use failure::{Failure, machine};
 use std::{
     io::{BufWriter, Write},
@@ -54,6 +55,7 @@ const FAILOVERS_FOR: Duration = Duration::from_secs(75);
 fn main() -> ExitCode {
     version::set(version::describe!());
     limits::no_core_dumps();
+    logs::abort_on_panic();
     if let Some(code) = launch::run_as_daemon() {
         return code;
     }
@@ -61,7 +63,7 @@ fn main() -> ExitCode {
     match run(&line) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            if failure.code() != 0 {
+            if failure.code() != 0 && !matches!(failure, Failure::Reported) {
                 eprintln!("dfs: {failure}");
             }
             ExitCode::from(failure.code())
@@ -135,6 +137,9 @@ async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(
         Command::Status(args) => status::run(args, out).await,
         Command::Top(args) => top::run(args, out).await,
         Command::Ls(args) => files::ls::run(args, out).await,
+        Command::Put(args) => transfer::put(args).await,
+        Command::Get(args) => transfer::get(args).await,
+        Command::Rm(args) => transfer::rm(args).await,
         Command::Du(args) => files::du::run(args, out).await,
         Command::Stat(args) => files::stat::run(args, out).await,
         Command::Locate(args) => files::locate::run(args, out).await,

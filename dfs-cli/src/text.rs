@@ -35,7 +35,7 @@ impl Table {
 
     /// Appends a row, which must have one cell per heading.
     pub(crate) fn line(&mut self, cells: Vec<String>) {
-        debug_assert_eq!(cells.len(), self.headings.len());
+        assert_eq!(cells.len(), self.headings.len());
         self.lines.push(cells);
     }
 

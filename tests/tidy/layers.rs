@@ -263,7 +263,7 @@ const LAYERS: &[(&str, Layers)] = &[
                 5,
                 &[
                     "check", "masters", "minion", "why", "bench", "complete", "manual", "backup",
-                    "setup", "up", "machine", "offsite",
+                    "setup", "up", "machine", "offsite", "transfer",
                 ],
             ),
             (6, &["main"]),

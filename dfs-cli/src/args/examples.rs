@@ -40,6 +40,24 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "sudo dfs identity list",
         "Show each identity's role and rights.",
     ),
+    (
+        "dfs up --no-mount",
+        "Start one for `dfs put` and `dfs get`, where FUSE is missing.",
+    ),
+    (
+        "dfs put report.pdf /projects",
+        "Copy a file into a directory.",
+    ),
+    (
+        "dfs put -rT build /cache",
+        "Create or update /cache as a copy of the tree.",
+    ),
+    ("dfs get /projects/notes.txt", "Print a file."),
+    (
+        "dfs get -r /cache .",
+        "Copy a tree into the current directory.",
+    ),
+    ("dfs rm -r /cache", "Remove a tree."),
     ("dfs snapshot list", "List the snapshots."),
     (
         "dfs minion list",

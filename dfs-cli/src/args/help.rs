@@ -5,7 +5,7 @@ use clap::{Arg, Command, builder::StyledStr};
 use std::fmt::Write;
 
 /// Each heading with its commands. Every visible command is in exactly one group.
-const GROUPS: [(&str, &[&str]); 9] = [
+const GROUPS: [(&str, &[&str]); 10] = [
     ("Start a cluster", &["up", "down", "init", "join"]),
     ("Maintain", &["machine", "disk", "master", "minion"]),
     (
@@ -20,6 +20,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "kubernetes",
         ],
     ),
+    ("Work without a mount", &["put", "get", "rm"]),
     (
         "Inspect",
         &["status", "events", "top", "why", "ls", "stat", "locate"],

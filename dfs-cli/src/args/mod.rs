@@ -16,6 +16,7 @@ mod offsite;
 mod parse;
 mod synonyms;
 mod tools;
+mod transfer;
 mod trust;
 mod up;
 
@@ -41,6 +42,7 @@ pub(crate) use offsite::{
     Offsite, OffsiteInit, OffsiteJoin, OffsiteRestore, OffsiteRun, OffsiteSchedule,
 };
 pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
+pub(crate) use transfer::{CopyOptions, Get, Put, RemoveOptions, Rm};
 pub(crate) use trust::{
     Guest, Identity, IdentityAdd, IdentityConfirm, IdentitySet, Init, Invite, Join, Listing,
     Machine, Revoke, Rights,
@@ -127,6 +129,16 @@ pub(crate) enum Command {
     Top(Top),
     /// List a directory
     Ls(Ls),
+    /// Copy local files into the file system, without a mount
+    ///
+    /// Each file appears whole or not at all. After exit code 0, all of them are durable.
+    Put(Put),
+    /// Copy files out of the file system, or print one, without a mount
+    ///
+    /// Each file appears whole or not at all.
+    Get(Get),
+    /// Remove files without a mount; `dfs undo` brings them back
+    Rm(Rm),
     /// Show the attributes of a file or directory
     Stat(Shown),
     /// Show the layout of a file: extents, blocks, replicas by minion

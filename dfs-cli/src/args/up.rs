@@ -31,6 +31,14 @@ pub(crate) struct Up {
     /// loopback port, until `dfs down`
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) metrics: Option<Option<MetricsAddress>>,
+
+    /// Start no mount; `dfs put` and `dfs get` need none. DIR then only names the cluster
+    #[arg(long)]
+    pub(crate) no_mount: bool,
+
+    /// Continue as with --no-mount if this machine refuses the mount, for scripts/quickstart
+    #[arg(long, hide = true)]
+    pub(crate) try_mount: bool,
 }
 
 #[derive(Debug, Args)]

@@ -12,7 +12,7 @@ use std::{env, fs, path::Path};
 
 /// Checks that this user can run the cluster and mount it at `dir`.
 pub(super) fn check(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
-    check_fuse()?;
+    check_fuse().map_err(|why| Failure::Unmountable(why.to_string()))?;
     check_data(cluster)?;
     check_mount_point(cluster, dir)
 }
@@ -28,7 +28,8 @@ fn check_fuse() -> Result<(), Obstacle> {
     }
 }
 
-fn check_data(cluster: &Cluster) -> Result<(), Failure> {
+/// Checks that this user can run the cluster.
+pub(super) fn check_data(cluster: &Cluster) -> Result<(), Failure> {
     let data = &cluster.data;
     if !find::fits_address(data) {
         return Err(Obstacle::DataPath(shell_word(data)).into());

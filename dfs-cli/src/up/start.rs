@@ -1,6 +1,6 @@
 //! `dfs up`: starts each daemon of a cluster that is not running, so it also recovers from a crash.
 
-use super::{cluster::Cluster, find, metrics, preflight};
+use super::{cluster::Cluster, find, metrics, preflight, stop::stop_daemons};
 use crate::{
     args,
     failure::{Failure, machine},
@@ -24,6 +24,15 @@ use std::{
 const MINIONS_DEFAULT: u8 = 3;
 /// Time for the master's reply on a busy machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+/// The words of a mount's log when the machine does not allow it.
+const REFUSALS: [&str; 4] = [
+    "the kernel refused the mount",
+    "fusermount3 refused",
+    "mounting failed",
+    "fusermount3 is needed",
+];
+const REFUSAL_REMEDY: &str =
+    "a container needs --device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined";
 
 /// Runs `dfs up`.
 pub(crate) async fn run(args: &args::Up, out: &mut dyn Write) -> Result<(), Failure> {
@@ -32,7 +41,12 @@ pub(crate) async fn run(args: &args::Up, out: &mut dyn Write) -> Result<(), Fail
         Some(data) => find::in_folder(data)?,
         None => find::of_mount_point(&dir)?,
     };
-    preflight::check(&cluster, &dir)?;
+    match args.no_mount {
+        true => preflight::check_data(&cluster)?,
+        false => preflight::check(&cluster, &dir)?,
+    }
+    // A running mount is known by its recorded mount point.
+    let dir = cluster.dir().filter(|_| args.no_mount).unwrap_or(dir);
     let previous = cluster.minion_folders().into_iter().max();
     let minions = args.minions.or(previous).unwrap_or(MINIONS_DEFAULT);
     if let Some(previous) = previous.filter(|previous| *previous > minions) {
@@ -51,23 +65,23 @@ pub(crate) async fn run(args: &args::Up, out: &mut dyn Write) -> Result<(), Fail
         return Err(Obstacle::SecuredQuickstart.into());
     }
     let settings = master_settings(&cluster, args.copies, minions)?;
-    if find::mount_at(&dir).is_none() {
+    let is_new_point = !args.no_mount && find::mount_at(&dir).is_none() && !dir.is_dir();
+    if is_new_point {
         fs::create_dir_all(&dir).map_err(machine(format!("create {}", shell_word(&dir))))?;
     }
     let _lock = cluster.lock()?;
     let doing = format!("write to {}", cluster.data.display());
     write_files(&cluster, &dir, &settings).map_err(machine(doing))?;
 
-    start_daemons(&cluster, &dir, minions, args, settings.is_changed())
-        .await
-        .inspect_err(|_| {
-            if cluster.runs() {
-                let named = cluster.as_arguments();
-                eprintln!(
-                    "dfs: the start is incomplete; `dfs down {named}` stops the other daemons"
-                );
-            }
-        })?;
+    let was_running = cluster.runs();
+    let started = start_daemons(&cluster, &dir, minions, args, settings.is_changed()).await;
+    if let Err(failure) = started {
+        if is_new_point {
+            // The directory stays if it is in use by now.
+            let _ = fs::remove_dir(&dir);
+        }
+        settle_failure(&cluster, failure, args.try_mount, was_running).await?;
+    }
     let master = args::Master {
         master: vec![cluster.socket("master")],
         timeout: REPLY_TIMEOUT,
@@ -77,6 +91,29 @@ pub(crate) async fn run(args: &args::Up, out: &mut dyn Write) -> Result<(), Fail
         status::after_start(&master, masters, minions.into()).await?,
     )?;
     print(out, next_steps(&cluster, &dir).await)
+}
+
+/// Returns the failure of a start, unless the cluster may run without its mount.
+async fn settle_failure(
+    cluster: &Cluster,
+    failure: Failure,
+    is_optional: bool,
+    was_running: bool,
+) -> Result<(), Failure> {
+    match &failure {
+        Failure::Unmountable(why) if is_optional => {
+            eprintln!("dfs: continuing without a mount: {why}");
+            return Ok(());
+        }
+        Failure::Unmountable(_) if was_running => {}
+        Failure::Unmountable(_) => stop_daemons(cluster).await?,
+        _ if cluster.runs() => {
+            let named = cluster.as_arguments();
+            eprintln!("dfs: the start is incomplete; `dfs down {named}` stops the other daemons");
+        }
+        _ => {}
+    }
+    Err(failure)
 }
 
 fn master_settings(
@@ -147,13 +184,23 @@ async fn start_daemons(
             .await?;
     }
     match find::mount_at(dir) {
+        _ if args.no_mount => return Ok(()),
         // After an unmount, the previous daemon may still be flushing.
         None => cluster.mount().stop().await?,
         Some(mount) if matches!(mounts::ask(&mount).await, State::Dead) => {}
         Some(mount) if mount.master == Some(cluster.socket("master")) => return Ok(()),
         Some(_) => return Err(Obstacle::PointMounted(shell_word(dir)).into()),
     }
-    plan.with_port(cluster.mount()).start().await
+    let started = plan.with_port(cluster.mount()).start().await;
+    started.map_err(|failure| {
+        let text = failure.to_string();
+        let refusal = REFUSALS
+            .iter()
+            .find_map(|words| text[text.find(words)?..].lines().next());
+        refusal.map_or(failure, |why| {
+            Failure::Unmountable(format!("{why}; {REFUSAL_REMEDY}"))
+        })
+    })
 }
 
 /// Suggests commands that can be pasted into a shell.
@@ -164,6 +211,7 @@ async fn next_steps(cluster: &Cluster, dir: &Path) -> String {
         _ => cluster.as_arguments(),
     };
     let dfs = shell_word(std::env::args_os().next().unwrap_or_default());
+    let is_mounted = cluster.mount().pid().is_some();
     let (dir, data) = (shell_word(dir), shell_word(&cluster.data));
     let socket = cluster.socket("master");
     let is_found = place::of_this_machine().is_ok_and(|found| found.listed() == socket);
@@ -171,12 +219,28 @@ async fn next_steps(cluster: &Cluster, dir: &Path) -> String {
         true => String::new(),
         false => format!(" --master {}", shell_word(socket)),
     };
-    let mut lines = vec![format!("mounted at {dir}, data in {data}")];
+    let (state, [first, second]) = match is_mounted {
+        true => (
+            format!("mounted at {dir}"),
+            [
+                format!("cp -a /usr/include {dir}/"),
+                format!("{dfs} locate {dir}/include/stdio.h"),
+            ],
+        ),
+        false => (
+            "not mounted".to_owned(),
+            [
+                format!("{dfs} put{master} /etc/os-release /"),
+                format!("{dfs} get{master} /os-release"),
+            ],
+        ),
+    };
+    let mut lines = vec![format!("{state}, data in {data}")];
     lines.extend(urls);
     lines.extend([
-        format!("  try    cp -a /usr/include {dir}/"),
+        format!("  try    {first}"),
+        format!("         {second}"),
         format!("         {dfs} status{master}"),
-        format!("         {dfs} locate {dir}/include/stdio.h"),
         format!("  stop   {dfs} down {named}        (--wipe removes the data, too)"),
     ]);
     lines.join("\n")

@@ -40,10 +40,7 @@ pub(crate) async fn run(args: &args::Down, out: &mut dyn Write) -> Result<(), Fa
     let _lock = cluster.lock()?;
     let loss = stop_mount(&cluster.mount()).await?;
     let detached = detach_remaining(&cluster).await;
-    let minions: Vec<_> = cluster.minions().collect();
-    try_join_all(minions.iter().map(|minion| minion.stop_or_kill(GRACE))).await?;
-    let masters = cluster.masters();
-    try_join_all(masters.iter().map(|master| master.stop_or_kill(GRACE))).await?;
+    stop_daemons(&cluster).await?;
     if args.wipe {
         cluster.wipe()?;
         return detached.and(print(out, format!("stopped and wiped {data}")));
@@ -55,6 +52,15 @@ pub(crate) async fn run(args: &args::Down, out: &mut dyn Write) -> Result<(), Fa
         }),
         None => detached.and(print(out, format!("stopped {data}"))),
     }
+}
+
+/// Stops the minions, and then the masters.
+pub(super) async fn stop_daemons(cluster: &Cluster) -> Result<(), Failure> {
+    let minions: Vec<_> = cluster.minions().collect();
+    try_join_all(minions.iter().map(|minion| minion.stop_or_kill(GRACE))).await?;
+    let masters = cluster.masters();
+    try_join_all(masters.iter().map(|master| master.stop_or_kill(GRACE))).await?;
+    Ok(())
 }
 
 /// The only running cluster, or else the only crashed one. A wipe accepts no doubt at all.

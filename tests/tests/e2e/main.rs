@@ -37,4 +37,5 @@ mod slow;
 mod space;
 mod surroundings;
 mod tools;
+mod transfer;
 mod trust;

@@ -289,11 +289,31 @@ mod as_root {
     fn the_quickstart_names_the_remedy_for_missing_fuse_before_it_builds() {
         shell::ok_in_namespaces(
             r#"unset DFS_BIN; export PATH=/usr/bin:/bin
-            refuses() { said=$("${@:2}" "$TOP/scripts/quickstart" 2>&1) && exit 1; grep -F -- "$1" <<< "$said"; }
+            refuses() { said=$("${@:2}" "$TOP/scripts/quickstart" /mnt/dfs 2>&1) && exit 1; grep -F -- "$1" <<< "$said"; }
             refuses '--cap-add SYS_ADMIN' setpriv --bounding-set=-sys_admin
             mount -t tmpfs none /dev
             refuses 'modprobe fuse' env"#,
         );
+    }
+
+    #[test]
+    fn a_bare_quickstart_that_cannot_mount_prints_a_put_and_a_get_that_work() {
+        let folder = tempfile::tempdir().expect("a folder");
+        shell::ok_in_namespaces(&format!(
+            r#"cd '{}'; export HOME=$PWD; unset XDG_STATE_HOME; set -x
+            without_mount() {{
+                fails "${{@:2}}" "$DFS_BIN/dfs" up 2> said; grep -F 'dfs up --no-mount' said
+                fails pgrep -r R,S,D,T dfs-m; test ! -e dfs
+                "${{@:2}}" "$TOP/scripts/quickstart" > hints 2> said; grep -F -- "$1" said; test ! -e dfs
+                grep -E 'dfs (put|get) ' hints | cut -c 10- | bash -e | cmp - /etc/os-release
+                "$TOP/scripts/quickstart" --stop --wipe
+            }}
+            # Only the attempt shows that this root may not mount.
+            without_mount refused setpriv --securebits +noroot
+            mount -t tmpfs none /dev; mknod -m 666 /dev/null c 1 3; mknod /dev/urandom c 1 9
+            without_mount 'modprobe fuse' env"#,
+            folder.path().display()
+        ));
     }
 
     #[test]

@@ -15,7 +15,7 @@ for own in /run /var/lib /var/log; do mount -t tmpfs tmpfs $own; done
 mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse
 install -D "$DFS" /run/bin/dfs; install -d -o $OWNER /run/home; cd /run/home
 exec setpriv --reuid=$OWNER --regid=$OWNER --clear-groups \
-    env -i HOME=$PWD PATH=/run/bin:/usr/bin:/bin:/usr/sbin bash -euo pipefail -c "$SCRIPT"
+    env -i $(env | grep '^DFS_[A-Z_]*\(THREADS\|TRANSACTIONS\)=') HOME=$PWD PATH=/run/bin:/usr/bin:/bin:/usr/sbin bash -euo pipefail -c "$SCRIPT"
 "#;
 
 const FUNCTIONS: &str = r#"
@@ -63,6 +63,13 @@ mod as_root {
             refuses 'name the cluster' down --wipe
             touch "$DATA/minion-notes"; dfs down dfs --wipe; test "$(ls "$DATA")" = minion-notes"#;
         on_a_machine(&binary("dfs"), NOBODY, script);
+    }
+
+    #[test]
+    fn a_system_user_writes_to_its_cluster_and_mounts_it_later() {
+        let script = r#"dfs up --no-mount; test ! -e dfs; echo text | dfs put - /file
+            dfs up; grep text dfs/file; dfs up --no-mount | grep '^mounted at'; dfs down; all_stopped"#;
+        on_a_machine(&binary("dfs"), 1, script);
     }
 
     #[test]

@@ -1,0 +1,344 @@
+//! The directories of a cluster, with the permission checks that the kernel makes for a mount.
+
+use super::{
+    session::Session,
+    tree::{Directory, Draft, Source, Stat, Update, draft_name, is_draft, unless},
+};
+use bytes::Bytes;
+use dfs_client::{OpenFile, OpenHow, Seek};
+use dfs_proto::{
+    attr::{AclKind, Attr, FileKind, SetAttr, SetTime},
+    change::{Make, RenameMode, XattrMode},
+    id::InodeId,
+    mount::SNAPDIR,
+    name::Name,
+    service::User,
+    time::Timestamp,
+};
+use nix::errno::Errno;
+use std::{
+    io::{Error, ErrorKind, Result},
+    ops::Range,
+    sync::Arc,
+};
+
+/// The bit of a directory's mode that reserves each entry for its owner.
+const STICKY: u16 = 0o1000;
+
+/// A directory of a cluster.
+pub(super) struct Remote {
+    session: Arc<Session>,
+    inode: InodeId,
+}
+
+impl Remote {
+    pub(super) fn root(session: Arc<Session>) -> Arc<dyn Directory> {
+        let inode = InodeId::ROOT;
+        Arc::new(Remote { session, inode })
+    }
+
+    fn attr(&self) -> Result<Attr> {
+        let at = &self.session;
+        at.dfs
+            .try_getattr(self.inode)
+            .map_or_else(|| at.wait(at.dfs.getattr(self.inode)), Ok)
+    }
+
+    fn acl_of(&self, attr: &Attr) -> Result<Bytes> {
+        let at = &self.session;
+        let found = match attr.acls.access {
+            true => at.wait(at.dfs.acl(attr.inode, AclKind::Access))?,
+            false => None,
+        };
+        Ok(found.map(|found| found.bytes).unwrap_or_default())
+    }
+
+    fn is_owner(&self, attr: &Attr) -> bool {
+        [0, attr.uid].contains(&self.session.user.uid)
+    }
+
+    fn require(&self, wanted: u16, attr: &Attr) -> Result<()> {
+        let acl = match self.is_owner(attr) {
+            true => Bytes::new(),
+            false => self.acl_of(attr)?,
+        };
+        let may = self
+            .session
+            .user
+            .may(wanted, (attr.uid, attr.gid, attr.mode), &acl);
+        may.then_some(()).ok_or(Errno::EACCES.into())
+    }
+
+    fn lookup(&self, name: &Name) -> Result<Attr> {
+        self.require(User::SEARCH, &self.attr()?)?;
+        self.session.wait(self.session.dfs.lookup(self.inode, name))
+    }
+
+    /// Fails unless the caller may create, replace or remove this name.
+    fn check_change(&self, name: &Name) -> Result<()> {
+        let directory = self.attr()?;
+        self.require(User::WRITE | User::SEARCH, &directory)?;
+        let present = || unless(ErrorKind::NotFound, self.lookup(name));
+        let is_guarded = directory.mode & STICKY != 0 && !self.is_owner(&directory);
+        if is_guarded && present()?.is_some_and(|entry| !self.is_owner(&entry)) {
+            return Err(Errno::EPERM.into());
+        }
+        if name.as_bytes() == SNAPDIR.as_bytes() && present()?.is_none() {
+            return Err(Error::other(
+                "this name would hide the snapshots of its directory",
+            ));
+        }
+        Ok(())
+    }
+
+    fn make(&self, name: &Name, what: Make, mode: u16) -> Result<Attr> {
+        self.check_change(name)?;
+        let at = &self.session;
+        at.wait(at.dfs.make(self.inode, name, what, mode, at.caller))
+    }
+
+    fn apply(&self, attr: &Attr, update: &Update) -> Result<()> {
+        let (at, inode) = (&self.session, attr.inode);
+        let name = Bytes::from_static(AclKind::Access.name());
+        match update.acl.clone() {
+            Some(list) if !list.is_empty() => {
+                at.wait(at.dfs.setxattr(inode, name, list, XattrMode::Any, false))?;
+            }
+            Some(_) if attr.acls.access => at.wait(at.dfs.removexattr(inode, name))?,
+            _ => {}
+        }
+        let set = SetAttr {
+            size: update.size,
+            uid: update.uid,
+            gid: update.gid,
+            mode: update.mode,
+            atime: update.times.map(|[atime, _]| SetTime::At(atime)),
+            mtime: update.times.map(|[_, mtime]| SetTime::At(mtime)),
+            kill_privileges: false,
+        };
+        if set != SetAttr::default() {
+            at.wait(at.dfs.setattr(inode, set))?;
+        }
+        Ok(())
+    }
+}
+
+impl Directory for Remote {
+    fn stat(&self) -> Result<Stat> {
+        Ok(stat_of(&self.attr()?))
+    }
+
+    fn update(&self, update: &Update) -> Result<()> {
+        self.apply(&self.attr()?, update)
+    }
+
+    fn list(&self) -> Result<Vec<(Name, FileKind)>> {
+        self.require(User::READ, &self.attr()?)?;
+        let (at, mut entries, mut after) = (&self.session, Vec::new(), Some(0));
+        while let Some(cookie) = after {
+            let page = at.wait(at.dfs.readdir(self.inode, cookie, u32::MAX, true))?;
+            after = page
+                .entries
+                .last()
+                .filter(|_| !page.complete)
+                .map(|last| last.cookie);
+            entries.extend(
+                page.entries
+                    .into_iter()
+                    .map(|entry| (entry.name, entry.kind)),
+            );
+        }
+        Ok(entries)
+    }
+
+    fn find(&self, name: &Name) -> Result<Stat> {
+        Ok(stat_of(&self.lookup(name)?))
+    }
+
+    fn acl(&self, name: &Name) -> Result<Bytes> {
+        self.acl_of(&self.lookup(name)?)
+    }
+
+    fn check_writable(&self, name: &Name) -> Result<()> {
+        let attr = self.lookup(name)?;
+        self.require(User::WRITE, &attr)?;
+        self.session
+            .wait(self.session.dfs.check_writable(attr.inode))
+    }
+
+    fn enter(&self, name: &Name) -> Result<Arc<dyn Directory>> {
+        let (session, Attr { inode, kind, .. }) = (self.session.clone(), self.lookup(name)?);
+        match kind {
+            FileKind::Directory => Ok(Arc::new(Remote { session, inode })),
+            _ => Err(Errno::ENOTDIR.into()),
+        }
+    }
+
+    fn open(&self, name: &Name) -> Result<Box<dyn Source>> {
+        let at = &self.session;
+        let open = |attr: Attr| at.wait(at.dfs.open(attr.inode, OpenHow::default()));
+        let opened = match unless(ErrorKind::NotFound, open(self.lookup(name)?))? {
+            Some(opened) => opened,
+            // Another client has just replaced the file.
+            None => {
+                let (attr, _pin) = at.wait(at.dfs.lookup_pinned(self.inode, name))?;
+                open(attr)?
+            }
+        };
+        self.require(User::READ, &opened.attr)?;
+        Ok(Box::new(Input {
+            session: at.clone(),
+            stat: stat_of(&opened.attr),
+            file: opened.file,
+        }))
+    }
+
+    fn read_link(&self, name: &Name) -> Result<Bytes> {
+        self.session
+            .wait(self.session.dfs.readlink(self.lookup(name)?.inode))
+    }
+
+    fn make_directory(&self, name: &Name, mode: u16) -> Result<()> {
+        self.make(name, Make::Directory, mode).map(drop)
+    }
+
+    fn make_link(&self, name: &Name, target: &Bytes, times: [Timestamp; 2]) -> Result<()> {
+        let (link, times) = (
+            self.make(name, Make::Symlink(target.clone()), 0o777)?,
+            Some(times),
+        );
+        self.apply(
+            &link,
+            &Update {
+                times,
+                ..Update::default()
+            },
+        )
+    }
+
+    fn draft(&self, mode: u16, is_brief: bool) -> Result<Box<dyn Draft + '_>> {
+        self.require(User::WRITE | User::SEARCH, &self.attr()?)?;
+        // An unnamed file costs three round trips, while write-behind covers a named one.
+        let (at, parent, name) = (&self.session, self, is_brief.then(draft_name));
+        let (_, file) = match &name {
+            Some(name) => at.wait(at.dfs.create(self.inode, name, mode, at.caller))?,
+            None => at.wait(at.dfs.create_unnamed(self.inode, mode, at.caller))?,
+        };
+        Ok(Box::new(Output { parent, file, name }))
+    }
+
+    fn rename(&self, from: &Name, to: &Name) -> Result<()> {
+        self.check_change(to)?;
+        let at = &self.session;
+        at.wait(
+            at.dfs
+                .rename(self.inode, from, self.inode, to, RenameMode::Replace),
+        )
+    }
+
+    fn remove(&self, name: &Name, kind: FileKind) -> Result<()> {
+        self.check_change(name)?;
+        let at = &self.session;
+        let remover = (!is_draft(name)).then(|| at.remover.clone());
+        match kind {
+            FileKind::Directory => at.wait(at.dfs.rmdir_by(self.inode, name, remover)),
+            _ => at.wait(at.dfs.unlink_by(self.inode, name, remover)),
+        }
+        .map(drop)
+    }
+}
+
+struct Input {
+    session: Arc<Session>,
+    file: Arc<OpenFile>,
+    stat: Stat,
+}
+
+impl Source for Input {
+    fn stat(&self) -> Stat {
+        self.stat
+    }
+
+    fn size(&self) -> Result<u64> {
+        Ok(self.file.attr().size)
+    }
+
+    fn data_from(&mut self, offset: u64) -> Result<Option<Range<u64>>> {
+        let seek = |offset, what| self.session.wait(self.file.seek(offset, what));
+        let Some(start) = seek(offset, Seek::Data)? else {
+            return Ok(None);
+        };
+        Ok(seek(start, Seek::Hole)?.map(|end| start..end))
+    }
+
+    fn read(&mut self, offset: u64, len: u32) -> Result<Bytes> {
+        self.session.wait(self.file.read(offset, len))
+    }
+}
+
+struct Output<'a> {
+    parent: &'a Remote,
+    file: Arc<OpenFile>,
+    /// The temporary name, if the file has one.
+    name: Option<Name>,
+}
+
+impl Draft for Output<'_> {
+    fn stat(&self) -> Result<Stat> {
+        Ok(stat_of(&self.file.attr()))
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<()> {
+        self.parent
+            .session
+            .wait(self.file.write(Some(offset), bytes, false))
+            .map(drop)
+    }
+
+    /// A brief draft is synced with all others at the end, or by the rename that replaces a file (D3).
+    fn complete(&self, update: &Update, _: bool) -> Result<()> {
+        match self.name {
+            Some(_) => self.parent.session.wait(self.file.flush())?,
+            None => self.parent.session.wait(self.file.fsync())?,
+        }
+        self.parent.apply(&self.file.attr(), update)
+    }
+
+    fn publish(&mut self, name: &Name) -> Result<()> {
+        let (parent, at) = (self.parent, &self.parent.session);
+        if self.name.is_none() {
+            parent.check_change(name)?;
+            let link = |name: &Name| at.wait(at.dfs.link(self.file.inode(), parent.inode, name));
+            if unless(ErrorKind::AlreadyExists, link(name))?.is_none() {
+                link(self.name.insert(draft_name()))?;
+            }
+        }
+        if let Some(temporary) = &self.name {
+            parent.rename(temporary, name)?;
+        }
+        self.name = None;
+        Ok(())
+    }
+}
+
+impl Drop for Output<'_> {
+    fn drop(&mut self) {
+        if let Some(name) = &self.name {
+            // The copy has failed already.
+            let _ = self.parent.remove(name, FileKind::File);
+        }
+    }
+}
+
+fn stat_of(attr: &Attr) -> Stat {
+    Stat {
+        inode: attr.inode.0,
+        kind: attr.kind,
+        mode: attr.mode,
+        uid: attr.uid,
+        gid: attr.gid,
+        size: attr.size,
+        stored: attr.stored,
+        times: [attr.atime, attr.mtime],
+    }
+}
