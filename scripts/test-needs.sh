@@ -7,7 +7,7 @@ PATH=$PATH:/sbin:/usr/sbin
 # The programs that the tests run, each with its Debian package.
 programs=(
     cc:build-essential fusermount3:fuse3 pgrep:procps fio:fio sqlite3:sqlite3 rsync:rsync git:git setfattr:attr
-    setfacl:acl mkfs.ext4:e2fsprogs xfs_io:xfsprogs strace:strace ip:iproute2 ss:iproute2 vim.tiny:vim-tiny
+    setfacl:acl mkfs.ext4:e2fsprogs xfs_io:xfsprogs strace:strace ip:iproute2 ss:iproute2 vi:vim-tiny
     nft:nftables curl:curl fscrypt:fscrypt mdb_load:lmdb-utils inotifywait:inotify-tools
     diff:diffutils tar:tar zstd:zstd python3:python3 openssl:openssl
 )
@@ -22,6 +22,11 @@ install_packages() {
     done
     [ ${#missing[@]} -gt 0 ] || return 0
     [ "$EUID" = 0 ] || as_root=(sudo)
+    if ! has apt-get || ! has "${as_root[0]-sh}"; then
+        echo "scripts/test: more tests would run with these packages, by Debian's names: ${missing[*]}" >&2
+        [ -z "${DFS_CI-}" ]
+        return
+    fi
     echo "installing ${missing[*]}"
     if [ "${1-}" = postgresql ]; then
         # The tests do not use the package's default database.
@@ -31,7 +36,7 @@ install_packages() {
     "${as_root[@]}" sh -c 'apt-get update -q; DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "$@"' \
         - "${missing[@]}" && return
     echo "scripts/test: could not install ${missing[*]}" >&2
-    [ -z "${CI-}" ]
+    [ -z "${DFS_CI-}" ]
 }
 
 # The test runner. Debian 12 has no package. conda-forge's takes seconds; a build takes minutes, even
@@ -44,12 +49,22 @@ install_runner() {
     if ! has_runner "$version" && has micromamba; then
         micromamba create --quiet --yes --prefix "$folder" --override-channels -c conda-forge "cargo-nextest=$version" || true
     fi
+    has_runner "$version" || download_runner "$folder" 2> /dev/null || true
     if ! has_runner "$version"; then
         echo "building cargo-nextest $version"
         CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --force --root "$folder" "cargo-nextest@$version"
     fi
     hash -r
 }
+
+# Unpacks the same package without micromamba.
+download_runner() (
+    package=cargo-nextest-0.9.132-hb17b654_0 sum=a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1b7ade0e45a1
+    [ "$(uname -m)" = x86_64 ] && mkdir -p "$1" && cd "$1" \
+        && curl -fsSL --connect-timeout 20 --speed-time 60 -o package "https://conda.anaconda.org/conda-forge/linux-64/$package.conda" \
+        && sha256sum --check --status <<< "$sum  package" \
+        && python3 -m zipfile -e package . && zstd -dc "pkg-$package.tar.zst" | tar -x bin
+)
 
 # restic and an S3 service. Debian 12's restic is too old, and it has no such service.
 install_offsite_tools() {
@@ -91,26 +106,27 @@ users_of() {
 # `needs WHAT FILTER COMMAND...` prints WHAT and the filter of its tests, unless COMMAND succeeds.
 needs() { "${@:3}" > /dev/null 2>&1 || printf '%s\t%s\n' "$1" "$2"; }
 
-# Prints one line for each thing that this machine or user lacks.
+# Prints one line for each thing that this machine or user lacks. The argument is a file of the build.
 lacks() {
     local program why
     [ -c /dev/fuse ] || modprobe fuse 2> /dev/null || true
-    why=$(scripts/check-fuse) || needs "FUSE ($why)" "binary(e2e) - test(/^($mountless)::/)" false
+    why=$(scripts/check-fuse) || needs "FUSE ($why)" "binary(e2e) - test(/^($mountless)/)" false
     needs root 'test(as_root)' test "$EUID" = 0
     needs namespaces 'test(as_root)' unshare --mount --net --pid --fork ip link set lo up
     for program in "${programs[@]}"; do
         has "${program%%:*}" || needs "the package ${program#*:}" "$(users_of "${program%%:*}")" false
     done
     needs "RWF_NOWAIT on the build's disk, as in overlayfs" 'test(a_loan_delivers_only_verified_bytes)' \
-        reads_without_waiting "${CARGO_TARGET_DIR:-target}/debug/dfs"
+        reads_without_waiting "$1"
     needs "a TMPDIR on a disk" 'test(slow::uncached::)' test "$(stat -fc %T "${TMPDIR:-/tmp}")" != tmpfs
     needs "restic 0.17.1 and minio, or micromamba to fetch them" 'test(/snapshots::(offsite|repository)::/)' has_offsite_tools
     needs "the history of git, as in a shallow clone" 'test(masters::upgrade::)' scripts/earlier-builds --check
     needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'
     needs "Linux 6.6" 'test(the_birth_time_survives)' sh -c '{ echo 6.6; uname -r; } | sort -CV'
-    needs systemd-analyze 'test(units_are_clean)' has systemd-analyze
+    needs "systemd-analyze 250" 'test(units_are_clean)' systemd-analyze --recursive-errors=one --version
     needs "ping_pong, of the package ctdb" 'test(ping_pong_passes)' has_ping_pong
 }
 
-# The modules of e2e that mount nothing.
-mountless='client_cluster|trust::(wire|guard|blocks|identity)'
+# The tests of e2e that mount nothing.
+mountless='(client_cluster|trust::(wire|guard|blocks|identity)|transfer::(operands|mishaps))::|released::released_commands'
+mountless+='|packaging::(a_|default_|examples_|install_|units_)'

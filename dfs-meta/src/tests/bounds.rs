@@ -137,7 +137,6 @@ fn collect(bench: &mut Bench) {
 }
 
 #[test]
-#[cfg(debug_assertions)]
 #[should_panic(expected = "divide it into steps")]
 fn a_command_with_too_many_rows_fails_every_test() {
     let _ = Bench::new().machine.tables().transact(|txn| {

@@ -95,7 +95,7 @@ impl Store {
     /// Sets the file system id once. No block can be created before that.
     pub(crate) fn join(&self, filesystem: FilesystemId) {
         let joined = self.filesystem.get_or_init(|| filesystem);
-        debug_assert_eq!(*joined, filesystem, "a minion has one file system");
+        assert_eq!(*joined, filesystem, "a minion has one file system");
     }
 
     /// The present drives.

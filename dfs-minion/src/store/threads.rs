@@ -83,7 +83,7 @@ impl DiskThreads {
     /// Queues a job that continues accepted work.
     pub(crate) fn resume(&self, job: impl FnOnce() + Send + 'static) {
         let queued = self.queue(Box::new(job), usize::MAX);
-        debug_assert_eq!(queued, Ok(()), "nothing is refused without a bound");
+        assert_eq!(queued, Ok(()), "nothing is refused without a bound");
     }
 
     /// Lets the pool end without waiting for its threads, which a hung disk may block.

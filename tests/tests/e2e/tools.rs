@@ -112,7 +112,7 @@ fn a_save_by_rename_is_seen_whole_or_not_at_all() {
         }
     });
     shell::ok(&format!(
-        "cd {}; vi=$(command -v vim.basic || command -v vim.tiny || command -v vim)
+        "cd {}; vi=$(command -v vim || command -v vi)
          printf 'one\\ntwo\\n' > note; chmod 640 note; TERM=dumb $vi -u NONE -es -c '1s/one/three/' -c wq note
          grep -q three note; [ $(stat -c %a note) = 640 ]; ls -A | {{ ! grep -q '.swp'; }}",
         cluster.path().display()

@@ -275,7 +275,7 @@ impl Run {
         if let Err(wrong) = checked {
             self.world.book().violated(wrong);
         }
-        debug_assert!(ended.is_some() || !self.world.book().violations.is_empty());
+        assert!(ended.is_some() || !self.world.book().violations.is_empty());
         let disks: u64 = self
             .world
             .machines

@@ -23,7 +23,12 @@ use crate::tables::{
     version::{End, Version, stamped, unstamped},
 };
 use dfs_proto::{attr::Attr, id::InodeId, name::Name, time::Timestamp};
-use std::cell::Cell;
+use std::{cell::Cell, env, sync::LazyLock};
+
+/// Whether to make the checks that only tests need. Users run the same build, and there an oversized command
+/// must not stop every master that applies it.
+static IS_CHECKED: LazyLock<bool> =
+    LazyLock::new(|| cfg!(debug_assertions) || env::var_os("DFS_CHECK_TRANSACTIONS").is_some());
 
 /// The most rows that a command changes (N14). The end of a session with all its locks comes closest.
 const CHANGED_MAX: usize = 65_536;
@@ -94,8 +99,8 @@ impl<'v> Txn<'v> {
     /// Inserts a row that must not exist. Cheaper than `put` for short-lived rows, which then never
     /// reach the disk.
     pub fn insert<R: Row>(&mut self, id: R::Id<'_>, row: &R) {
-        debug_assert!(
-            !matches!(self.has::<R>(id), Ok(true)),
+        assert!(
+            !*IS_CHECKED || !matches!(self.has::<R>(id), Ok(true)),
             "{:?} is there already",
             R::key(id)
         );
@@ -382,8 +387,10 @@ impl<'v> Txn<'v> {
             self.put((), &index);
         }
         let (changed, scanned) = (self.changed(), self.scanned.get());
-        debug_assert!(
-            changed <= CHANGED_MAX && scanned <= SCANNED_MAX || self.is_bounded() != Ok(true),
+        assert!(
+            !*IS_CHECKED
+                || changed <= CHANGED_MAX && scanned <= SCANNED_MAX
+                || self.is_bounded() != Ok(true),
             "a command has changed {changed} rows and scanned {scanned}: divide it into steps (N14)"
         );
         self.failure.map_or(Ok(self.changes), Err)

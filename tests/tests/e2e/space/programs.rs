@@ -77,7 +77,7 @@ const WITH_A_COPY: &[&str] = &[
     "sed -i s/a/b/g $O",
     "perl -pi -e s/a/b/g $O",
     "rsync -I new $O",
-    "$(command -v vim || command -v vim.tiny) -u NONE -es -c %s/a/b/g -c w -c q! $O",
+    "$(command -v vim || command -v vi) -u NONE -es -c %s/a/b/g -c w -c q! $O",
 ];
 
 /// Writes from all mounts at once until `write` fails. Every accepted byte must then be stored.
