@@ -5,7 +5,9 @@
 //! flush that needs the master.
 
 use crate::kernel;
+use dfs_proto::checksum::Crc32c;
 use std::{
+    env,
     fs::File,
     io,
     path::{Path, PathBuf},
@@ -34,11 +36,25 @@ static LAUNCHER: LazyLock<SyncSender<Order>> = LazyLock::new(|| {
 });
 
 /// Spawns a process with no stdin, appending stdout and stderr to a file.
-pub(crate) fn spawn(command: Command, output: &Path) -> io::Result<Child> {
+pub(crate) fn spawn(mut command: Command, output: &Path) -> io::Result<Child> {
+    for variable in ["DFS_MINION_THREADS", "DFS_FUSE_TASK_THREADS"] {
+        command.env(variable, env::var(variable).as_deref().unwrap_or(threads()));
+    }
     let (answer, child) = sync_channel(1);
     let order = (command, output.to_path_buf(), answer);
     LAUNCHER.send(order).map_err(io::Error::other)?;
     child.recv().map_err(io::Error::other)?
+}
+
+/// The threads of this test's minions and mounts: the default of two cores, or that of eight.
+/// The test's name decides, so every machine runs the same half of the tests on each runtime.
+fn threads() -> &'static str {
+    let name = env::var("NEXTEST_TEST_NAME").ok();
+    let name = name.or_else(|| thread::current().name().map(str::to_owned));
+    match Crc32c::of(name.unwrap_or_default().as_bytes()).0 % 2 {
+        0 => "1",
+        _ => "4",
+    }
 }
 
 fn spawn_here(mut command: Command, output: &Path) -> io::Result<Child> {
