@@ -12,6 +12,9 @@ const EARLIER: &str = "4455e92";
 /// The first release with groups of masters.
 const FIRST_GROUP: &str = "a0225a8";
 
+/// The newest release.
+const NEWEST: &str = "6bbacf8";
+
 /// The folder of a commit's programs: the one in this environment variable, or else that of the script.
 fn programs(commit: &str, variable: &str) -> String {
     let built = || format!("{}/../earlier/{commit}", env!("CARGO_TARGET_TMPDIR"));
@@ -28,7 +31,16 @@ mod as_root {
 
     #[test]
     fn a_group_is_upgraded_under_load_without_a_remount() {
-        let earlier = programs(FIRST_GROUP, "DFS_FIRST_GROUP_BIN");
+        upgrade_group(&programs(FIRST_GROUP, "DFS_FIRST_GROUP_BIN"), true);
+    }
+
+    #[test]
+    fn the_newest_release_is_upgraded_under_load_without_a_remount() {
+        upgrade_group(&programs(NEWEST, "DFS_NEWEST_BIN"), false);
+    }
+
+    /// The first release with groups has neither marks nor named snapshots.
+    fn upgrade_group(earlier: &str, is_first: bool) {
         let (_machines, all) = Machines::named(["alpha", "beta", "gamma"]);
         let installed = |script: &str| {
             format!(
@@ -44,15 +56,18 @@ mod as_root {
             machine.ok(&installed(line));
         }
         until_whole(&all[0]);
+        all[1].ok("seq 500000 > numbers; dfs put numbers /; dfs get /numbers | cmp - numbers; dfs rm /numbers");
         under_load(all.each_ref(), 0, || {
             for (machine, name) in all.iter().zip(["alpha", "beta", "gamma"]) {
-                machine.fails(
-                    "cat var/lib/dfs/master/masters; grep ^mark var/lib/dfs/master/masters",
-                    "lineage",
-                );
+                if is_first {
+                    machine.fails(
+                        "cat var/lib/dfs/master/masters; grep ^mark var/lib/dfs/master/masters",
+                        "lineage",
+                    );
+                }
                 for daemon in ["master", "minion"] {
                     kill(machine, daemon);
-                    if (name, daemon) == ("gamma", "master") {
+                    if is_first && (name, daemon) == ("gamma", "master") {
                         all[0].fails("dfs snapshot create first", "upgrade");
                     }
                     start(machine, daemon);

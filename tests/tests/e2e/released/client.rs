@@ -4,21 +4,34 @@
 
 use bytes::Bytes;
 use dfs_client::{
-    Audience, CacheGrant, CacheHolder, Dfs, DirectoryHandle, Error, FoundAcl, Kept, Keyring,
-    Locked, OpenFile, OpenHow, Opened, Seek, Settings, Vouch, Wait, Waiting, absence,
+    ActivitySource, Audience, CacheGrant, CacheHolder, Call, Dfs, DirectoryHandle, Error, FoundAcl,
+    Handover, HandoverError, Journal, Kept, Keyring, Locked, OpenFile, OpenHow, Opened, PastFile,
+    Program, Resumed, SavedChanges, Seek, Settings, Successor, Vouch, Wait, Waiting, absence,
+    saved_changes,
 };
-use dfs_host::clock::Clock;
+use dfs_host::{clock::Clock, disk::Disk, journal::Recorded};
 use dfs_proto::{
     attr::{AclKind, Attr, SetAttr},
-    change::{Caller, Make, RenameMode, XattrMode},
+    change::{Caller, Make, Remover, RenameMode, XattrMode},
     extent::FileRange,
-    id::InodeId,
+    id::{InodeId, SessionId},
+    mount::MountHealth,
     name::Name,
-    session::{LockHeld, LockWish, Recall},
+    service::{PastAnswer, PastRequest},
+    session::{
+        LockHeld, LockWish, Recall,
+        watch::{Notices, Watch},
+    },
+    time::Timestamp,
     view::{Cookie, Listing, Space},
 };
 use futures::future::BoxFuture;
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 /// Compiles one call of each function, with these argument and result types.
 macro_rules! callable {
@@ -193,4 +206,72 @@ impl Audience for Uncached {
     fn forget_content(&self, _: InodeId) {}
     fn begins_anew(&self, _: InodeId) {}
     fn forget_name(&self, _: InodeId, _: &Name) {}
+}
+
+// The further functions of releases 0.2.0 to 0.4.0.
+callable! {
+    CacheGrant::announce(this: &CacheGrant<'_>, inode: InodeId) -> u64;
+    CacheGrant::generation(this: &CacheGrant<'_>, inode: InodeId) -> u64;
+    CacheGrant::is_superseded(this: &CacheGrant<'_>, inode: InodeId) -> bool;
+    CacheGrant::size(this: &CacheGrant<'_>, inode: InodeId) -> Option<u64>;
+    Call::scope(this: Call, work: BoxFuture<'static, u8>).await -> u8;
+    Call::withdraw(this: &Call) -> bool;
+    Dfs::cache_on_disk(this: &Dfs, folder: &Path, bytes: u64) -> ();
+    Dfs::catch_up(this: &Dfs).await -> bool;
+    Dfs::check_writable(this: &Dfs, inode: InodeId).await -> Result<(), Error>;
+    Dfs::connect_with_journal(settings: Settings, clock: Arc<dyn Clock>, cache_holder: Arc<dyn CacheHolder>, keyring: Keyring, journal: Journal).await -> Result<Dfs, Error>;
+    Dfs::describe_mount(this: &Dfs, session: SessionId, health: MountHealth).await -> bool;
+    Dfs::dirty_bytes(this: &Dfs) -> u64;
+    Dfs::disable_write_behind(this: &Dfs) -> ();
+    Dfs::forget_unanswered(this: &Dfs, inode: InodeId, names: bool).await -> ();
+    Dfs::holds_unsent(this: &Dfs, waited: Duration) -> bool;
+    Dfs::is_cut_off(this: &Dfs) -> bool;
+    Dfs::is_open_and_changing(this: &Dfs, inode: InodeId) -> bool;
+    Dfs::journal(this: &Dfs) -> &Journal;
+    Dfs::keyring(this: &Dfs) -> &Keyring;
+    Dfs::lacks_past(this: &Dfs).await -> bool;
+    Dfs::last_named(this: &Dfs, parent: InodeId, name: &Name) -> Option<InodeId>;
+    Dfs::lmdb_data(this: &Dfs, inode: InodeId) -> Option<(InodeId, Name)>;
+    Dfs::lookup_pinned(this: &Dfs, parent: InodeId, name: &Name).await -> Result<(Attr, Option<Arc<OpenFile>>), Error>;
+    Dfs::master_time(this: &Dfs) -> Timestamp;
+    Dfs::masters(this: &Dfs) -> &dfs_proto::wire::Masters;
+    Dfs::open_past(this: &Dfs, request: PastRequest).await -> Result<PastFile, Error>;
+    Dfs::past(this: &Dfs, request: &PastRequest).await -> Result<PastAnswer, Error>;
+    Dfs::pin(this: &Dfs, inode: InodeId).await -> Result<Arc<OpenFile>, Error>;
+    Dfs::pin_snapshots(this: &Dfs, snapshots: &[u32]).await -> Result<SessionId, Error>;
+    Dfs::prepare_handover(this: &Dfs).await -> Handover;
+    Dfs::read_ahead_bytes(this: &Dfs) -> u64;
+    Dfs::record_rename(this: &Dfs, parent: InodeId, name: &Name) -> Option<Recorded>;
+    Dfs::report_activity(this: &Dfs, source: &Arc<dyn ActivitySource>) -> ();
+    Dfs::rmdir_by(this: &Dfs, parent: InodeId, name: &Name, remover: Option<Remover>).await -> Result<Attr, Error>;
+    Dfs::save_unsent_on(this: &Dfs, disk: Arc<dyn Disk>, folder: PathBuf).await -> ();
+    Dfs::session_id(this: &Dfs) -> Option<SessionId>;
+    Dfs::sync_all(this: &Dfs).await -> Result<(), Error>;
+    Dfs::try_pin(this: &Dfs, inode: InodeId) -> Option<Arc<OpenFile>>;
+    Dfs::unlink_by(this: &Dfs, parent: InodeId, name: &Name, remover: Option<Remover>).await -> Result<Attr, Error>;
+    Dfs::watch(this: &Dfs, request: &Watch).await -> Result<Option<Notices>, Error>;
+    Handover::finish(this: &Handover).await -> Result<(), HandoverError>;
+    Handover::sync(this: &Handover).await -> Result<(), Error>;
+    OpenFile::expects_conflict(this: &OpenFile, wish: &LockWish) -> bool;
+    OpenFile::flock_owner(this: &OpenFile, kernel_owner: u64) -> u64;
+    OpenFile::foreign_lock(this: &OpenFile, wish: LockWish).await -> Result<Option<LockHeld>, Error>;
+    OpenFile::is_foreign(this: &OpenFile, held: &LockHeld) -> bool;
+    OpenFile::note_close(this: &OpenFile) -> ();
+    OpenFile::note_writer(this: &OpenFile, reads: bool) -> ();
+    OpenFile::own_lock(this: &OpenFile, owner: u64, range: FileRange).await -> Result<Option<LockHeld>, Error>;
+    OpenFile::record(this: &OpenFile, label: u32) -> u64;
+    OpenFile::record_writes(this: &OpenFile) -> ();
+    OpenFile::set_reports_closes(this: &OpenFile, reports: bool) -> ();
+    OpenFile::try_lock(this: &OpenFile, wish: LockWish).await -> Result<Locked, Error>;
+    OpenFile::write_unless(this: &OpenFile, offset: Option<u64>, data: &[u8], kill_privileges: bool, gives_up: fn() -> bool).await -> Result<u64, Error>;
+    PastFile::read(this: &PastFile, offset: u64, len: u32).await -> Result<Bytes, Error>;
+    PastFile::seek(this: &PastFile, at: u64, what: Seek).await -> Result<Option<u64>, Error>;
+    Program::carry(work: BoxFuture<'static, u8>).await -> u8;
+    Program::current() -> Option<Program>;
+    Program::enter(program: Option<Program>) -> ();
+    Successor::check(this: &Successor).await -> Result<(), HandoverError>;
+    Successor::new(settings: Settings, clock: Arc<dyn Clock>, cache_holder: Arc<dyn CacheHolder>, keyring: Keyring, journal: Journal) -> Result<Successor, Error>;
+    Successor::resume(this: Successor, unsent: Option<PathBuf>).await -> Result<Resumed, HandoverError>;
+    Successor::resume_unless(this: Successor, unsent: Option<PathBuf>, stopped: BoxFuture<'static, ()>).await -> Result<Resumed, HandoverError>;
+    saved_changes(folder: &Path) -> io::Result<Vec<SavedChanges>>;
 }

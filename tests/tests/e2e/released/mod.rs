@@ -141,6 +141,10 @@ mod as_root {
                     release.display()
                 ));
             }
+            // From 0.3.0 on, a record has stripes, a clone and a named snapshot.
+            if record(&release, "manifest").contains("cloned") {
+                saved.ok("dfs locate mnt/big | grep coded; cmp mnt/big mnt/.snapshot/released/big");
+            }
             let quota = saved.ok("dfs quota show mnt/tree");
             assert!(quota.contains("100 MiB"), "{quota}");
             let policies = saved.ok("cd mnt; dfs policy list");
