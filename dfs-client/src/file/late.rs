@@ -55,6 +55,8 @@ impl File {
             (state.is_collected, state.committed.deferred) = (!state.errors.is_lost(), 0);
             state.committed.doubt();
         }
+        // Reads continue before the file has moved, and a restored master may have reused its data version.
+        state.committed.stale |= state.session.ended.is_cancelled();
         self.core
             .give_back(batches.iter().map(|batch| batch.bytes).sum());
         self.progress.notify_waiters();

@@ -105,7 +105,10 @@ fn handles_reach_no_other_file_after_a_restore_from_images() {
         [name, &format!("{name}/file")]
             .map(|path| near.join(path).metadata().expect("exists").ino())
     };
-    fs::write(near.join("old"), "").expect("is written");
+    // The mount moves its open files to the next session in turn, so these delay the move of `old`.
+    shell::ok(&format!("cd {near:?}; touch $(seq 300) old"));
+    let others = (1..=300).map(|n| File::open(away.join(n.to_string())).expect("opens"));
+    let others = Vec::from_iter(others);
     while_stopped(&mut cluster, "cp -a $d $d.image");
     let ids = create("lost");
     let directory = File::open(away.join("lost")).expect("opens");
@@ -148,6 +151,6 @@ fn handles_reach_no_other_file_after_a_restore_from_images() {
             b"kept\n"
         );
     }
-    drop((directory, file, old));
+    drop((directory, file, old, others));
     cluster.end();
 }
