@@ -12,7 +12,8 @@ fn a_tree_returns_with_its_modes_times_links_and_holes() {
         touch -hd '1969-07-20 20:17:40.123456789' a/3 link a; cd ..
         for _ in new again; do dfs put -r tree /; dfs get -rT /tree back; same tree back; done
         test $(du -k back/holes | cut -f 1) -lt 4096; dfs get /tree/holes | cmp - tree/holes
-        dfs rm -r /tree; test -z "$(names /)"
+        # An ordinary user cannot empty a read-only directory, so it gets the mode of another one.
+        dfs put -rT tree/empty /tree/closed; dfs rm -r /tree; test -z "$(names /)"
         dfs undo /tree; dfs get -r /tree undone; diff -r --no-dereference tree undone"#;
     unmounted("", script);
 }
