@@ -331,6 +331,7 @@ impl<'a> Walk<'a> {
         });
         let job = self.job;
         Ok(Filling {
+            is_new,
             job,
             folder,
             update,
@@ -340,6 +341,7 @@ impl<'a> Walk<'a> {
 
 /// A target directory, which gets its mode and times when its last entry is complete.
 struct Filling<'a> {
+    is_new: bool,
     job: &'a Job,
     folder: Folder,
     update: Option<Update>,
@@ -349,11 +351,11 @@ impl Drop for Filling<'_> {
     fn drop(&mut self) {
         if let (Some(update), Ok(())) = (&self.update, self.job.check()) {
             let failed = cannot("set the mode and times of", &self.folder.shown);
-            // A squashed root does not own the directories of root.
-            let updated = unless(
-                ErrorKind::PermissionDenied,
-                self.folder.directory.update(update),
-            );
+            let updated = match self.folder.directory.update(update) {
+                // A squashed root does not own the existing directories of root.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied && !self.is_new => Ok(()),
+                updated => updated,
+            };
             self.job.report(updated.map_err(failed));
         }
     }
