@@ -12,7 +12,7 @@ pub use crate::tables::{
 };
 use crate::{
     blocks::{collect_garbage, fragmentation, replicas, seal, space},
-    command::{Act, Command, CompactionStep, Measured, Outcome, Position, UseId},
+    command::{Act, Command, CompactionStep, Level, Measured, Outcome, Position, UseId},
     fsck::fix,
     history::{self, turns},
     identity,
@@ -326,6 +326,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         } => seal_measured(txn, now, (*block, None), measured, *waited),
         Act::SealFrom(from, all) => seal_measured(txn, now, (from.block, Some(*from)), all, true),
         Act::Bound => bound(txn),
+        Act::Level(level) => raise_level(txn, *level),
         Act::Replicas(news) => each(news, |(block, minion, news)| {
             replicas::note(txn, *block, *minion, *news)
         }),
@@ -362,6 +363,12 @@ fn done(result: Result<(), Damage>) -> Result<Outcome, FsError> {
 fn bound(txn: &mut Txn<'_>) -> Result<Outcome, FsError> {
     txn.put((), &BoundedRow);
     Ok(Outcome::Done)
+}
+
+fn raise_level(txn: &mut Txn<'_>, level: Level) -> Result<Outcome, FsError> {
+    let before = txn.row::<Level>(())?.unwrap_or(level);
+    txn.put((), &before.max(level));
+    bound(txn)
 }
 
 fn seal_measured(

@@ -2,7 +2,7 @@
 
 use crate::{
     apply::{Machine, Settings, Storage},
-    command::{Act, Command, Grant, Outcome, Position},
+    command::{Act, Command, Grant, Level, Outcome, Position},
     fsck::{Faults, audit},
     oracle::check,
     reader::{Reader, Wants},
@@ -110,7 +110,7 @@ impl Bench {
             host: "h".to_owned(),
             purpose: "test".to_owned(),
         };
-        for act in [format, Act::Bound, open] {
+        for act in [format, Act::Level(Level::LATEST), open] {
             assert_eq!(bench.act(act), Outcome::Done);
         }
         bench

@@ -11,6 +11,7 @@ pub use crate::{
     history::{HistoryChange, turns::JobStep},
     identity::TrustChange,
     machines::MachinesChange,
+    tables::level::Level,
     tables::rows::{PositionRow as Position, UseId, Wants},
 };
 use dfs_proto::{
@@ -249,6 +250,8 @@ pub enum Act {
     SealFrom(UseId, Vec<Measured>),
     /// Advances the undo or clone with this token. Needs `Bound`. Returns `Done`.
     Job(u64, JobStep),
+    /// Enables the rules of a format level from 10 on, and implies `Bound`. Returns `Done`.
+    Level(Level),
 }
 
 /// A step on the way of late changes.
@@ -392,6 +395,7 @@ impl Command {
             | Act::SealMeasured { .. }
             | Act::SealFrom(..)
             | Act::Bound
+            | Act::Level(_)
             | Act::CollectGarbage { .. }
             | Act::Quota { .. }
             | Act::Policy { .. }

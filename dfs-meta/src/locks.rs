@@ -1,9 +1,12 @@
 //! Stores held byte-range locks: one row per owner and inode, plus range counts per session.
+//!
+//! The locks of an ended session are void at once. Their rows are removed in steps (N14).
 
 use crate::tables::{
     damage::Damage,
-    key::{Key, all},
-    rows::{LockRow, LockedRow, OpenRow},
+    key::{Key, KeyRange, all},
+    level::{self, Level},
+    rows::{LockRow, LockedRow, OpenRow, SessionRow},
     txn::{Direction, Rows, Txn},
 };
 use dfs_proto::{
@@ -20,10 +23,13 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 
 /// Maximum locked ranges per inode. Every lock request scans them all.
 pub const INODE_RANGES_MAX: u32 = 4096;
-/// Maximum locked ranges per session. Ending the session removes them in one step.
+/// Maximum locked ranges per session before [`Level::MANY_LOCKS`], which removed them in one step.
 pub const SESSION_RANGES_MAX: u32 = 16_384;
 
-/// The pseudo inode under which a session's total range count is stored.
+/// Maximum files whose locks one step releases.
+const STEP_FILES_MAX: usize = 4096;
+
+/// The pseudo inode with a session's total range count, before [`Level::MANY_LOCKS`].
 const ALL: InodeId = InodeId(0);
 
 /// Rejects an empty or out-of-bounds lock range.
@@ -46,7 +52,7 @@ pub fn lock(
 }
 
 /// Like [`lock`] for each wish in turn. Reads the locks of an inode only once.
-pub fn lock_all<'a>(
+fn lock_all<'a>(
     txn: &mut Txn<'_>,
     session: SessionId,
     wishes: impl Iterator<Item = &'a (InodeId, LockWish)>,
@@ -142,7 +148,7 @@ fn check_limits(
     if held + more > size(INODE_RANGES_MAX) {
         return Err(FsError::NoLocks(format!("on inode {inode}")));
     }
-    if size(all.ranges) + more > size(SESSION_RANGES_MAX) {
+    if size(all.ranges) + more > size(SESSION_RANGES_MAX) && !level::has(read, Level::MANY_LOCKS)? {
         return Err(FsError::NoLocks(format!("of session {session}")));
     }
     Ok(())
@@ -207,17 +213,105 @@ pub fn release(txn: &mut Txn<'_>, session: SessionId, inode: InodeId) -> Result<
     Ok(())
 }
 
-/// Releases all locks of a session.
-pub fn release_all(txn: &mut Txn<'_>, session: SessionId) -> Result<(), FsError> {
-    let range = all::locked_by(session).prefix();
-    let inodes = txn.page(range, usize::MAX, |key, _: LockedRow| match key {
+/// Releases a session's locks on as many files as fit a step. Returns whether some remain.
+pub fn release_step(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    files: &[InodeId],
+) -> Result<bool, FsError> {
+    if !level::has(txn, Level::MANY_LOCKS)? {
+        return Ok(false);
+    }
+    for &file in files {
+        if txn.is_spent()? && txn.has::<LockedRow>((session, file))? {
+            return Ok(true);
+        }
+        release(txn, session, file)?;
+    }
+    Ok(false)
+}
+
+/// Like [`release_step`] for all files.
+pub fn release_all_step(txn: &mut Txn<'_>, session: SessionId) -> Result<bool, FsError> {
+    restore_step(txn, session, (InodeId(0), None), std::iter::empty())
+}
+
+/// Brings a session's locks on a range of files one step closer to `wishes`. Returns whether another
+/// step is needed. Each file changes at once, so a lock that stays is never free.
+pub fn restore_step<'a>(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    files: (InodeId, Option<InodeId>),
+    wishes: impl Iterator<Item = &'a (InodeId, LockWish)>,
+) -> Result<bool, FsError> {
+    if !level::has(txn, Level::MANY_LOCKS)? {
+        for file in locked_files(txn, session, files, usize::MAX)? {
+            release(txn, session, file)?;
+        }
+        return lock_all(txn, session, wishes).map(|()| false);
+    }
+    let mut wanted: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for wish in wishes {
+        wanted.entry(wish.0).or_default().push(wish);
+    }
+    let limit = wanted.len() + STEP_FILES_MAX;
+    let mut stale = locked_files(txn, session, files, limit)?;
+    let has_more = stale.len() == limit;
+    stale.retain(|file| !wanted.contains_key(file));
+    if release_step(txn, session, &stale)? || has_more {
+        return Ok(true);
+    }
+    for (file, wishes) in wanted {
+        if holds_exactly(txn, (session, file), &wishes)? {
+            continue;
+        }
+        if txn.is_spent()? {
+            return Ok(true);
+        }
+        release(txn, session, file)?;
+        lock_all(txn, session, wishes.into_iter())?;
+    }
+    Ok(false)
+}
+
+/// Returns the first files of a range on which a session has locks.
+fn locked_files(
+    read: &impl Rows,
+    session: SessionId,
+    (from, until): (InodeId, Option<InodeId>),
+    limit: usize,
+) -> Result<Vec<InodeId>, Damage> {
+    let key = |inode| Key::Locked { session, inode };
+    let first = key(from.max(InodeId(ALL.0 + 1)));
+    let range = match until {
+        Some(until) => KeyRange::between(first, key(until)),
+        None => KeyRange::from(all::locked_by(session), first),
+    };
+    if range.is_empty() {
+        return Ok(Vec::new());
+    }
+    read.page(range, limit, |key, _: LockedRow| match key {
         Key::Locked { inode, .. } => inode,
         _ => unreachable!("the range is of counts of locks"),
-    })?;
-    for inode in inodes.into_iter().filter(|inode| *inode != ALL) {
-        release(txn, session, inode)?;
+    })
+}
+
+/// Whether a session's locks on a file are the result of these wishes.
+fn holds_exactly(
+    read: &impl Rows,
+    (session, file): (SessionId, InodeId),
+    wishes: &[&(InodeId, LockWish)],
+) -> Result<bool, FsError> {
+    let mut rows: BTreeMap<u64, LockRow> = BTreeMap::new();
+    for (_, wish) in wishes {
+        check_range(wish.range)?;
+        locks::lock(&mut rows.entry(wish.owner).or_default().spans, wish);
     }
-    Ok(())
+    let range = all::locks_of(file, session).prefix();
+    let held = read.page(range, rows.len() + 1, |key, row: LockRow| {
+        (owner_of(key).number, row)
+    })?;
+    Ok(held.into_iter().eq(rows))
 }
 
 /// Returns all locks held on an inode.
@@ -228,6 +322,16 @@ pub fn all_of(read: &impl Rows, inode: InodeId) -> Result<Vec<LockHeld>, Damage>
         held.extend(spans_of(owner_of(key), &row));
         ControlFlow::Continue(())
     })?;
+    let mut sessions = Vec::from_iter(held.iter().map(|one| one.owner.session));
+    sessions.dedup();
+    for session in sessions {
+        if read
+            .row::<SessionRow>(session)?
+            .is_some_and(|row| row.ended)
+        {
+            held.retain(|one| one.owner.session != session);
+        }
+    }
     Ok(held)
 }
 
@@ -271,7 +375,11 @@ fn count(
 ) -> Result<(), Damage> {
     for id in [(session, inode), (session, ALL)] {
         let row = txn.row::<LockedRow>(id)?.unwrap_or_default();
-        let ranges = (size(row.ranges) + after).saturating_sub(before);
+        let ranges = match id.1 == ALL && level::has(txn, Level::MANY_LOCKS)? {
+            true if row.ranges == 0 => continue,
+            true => 0,
+            false => (size(row.ranges) + after).saturating_sub(before),
+        };
         match u32::try_from(ranges).unwrap_or(u32::MAX) {
             0 => txn.delete::<LockedRow>(id),
             ranges => txn.put(id, &LockedRow { ranges }),

@@ -79,9 +79,11 @@ pub fn operate(
             seal::by_writer(txn, now, session, *block, *length).map(|()| Changed::Done)
         }
         Change::LeaseIds => lease_ids(txn, session, grant),
-        Change::Sync => Ok(Changed::Done),
+        Change::Sync | Change::ResetPart { .. } => Ok(Changed::Done),
         Change::Outbox(change) => lapse::report(txn, now, session, *change),
-        Change::Reset { locks } => session::reset(txn, now, session, locks).map(|()| Changed::Done),
+        Change::Reset { .. } | Change::ResetPart { until: None, .. } => {
+            session::reset(txn, now, session).map(|()| Changed::Done)
+        }
         Change::EndSession => session::end(txn, now, session).map(|()| Changed::Done),
         Change::Fallocate { .. } | Change::CloneRange { .. } => ranges(txn, now, session, change),
         Change::Lock { .. } | Change::Unlock { .. } | Change::Locks { .. } => {
@@ -91,8 +93,8 @@ pub fn operate(
     }
 }
 
-/// Applies one step of a change that is too large for a command (N14). Returns `false`, and changes
-/// nothing, once [`operate`] can apply the change.
+/// Applies one step of a change that is too large for a command (N14). Returns `false` once
+/// [`operate`] can apply the rest.
 pub fn operate_in_part(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -106,6 +108,11 @@ pub fn operate_in_part(
         }),
         Change::Commit { files, synced, .. } => {
             commit::approach(txn, now, session, files, synced, growth(grant))
+        }
+        Change::Close { inodes } => locks::release_step(txn, session, inodes),
+        Change::Reset { locks } => session::restore_locks(txn, session, (InodeId(0), None), locks),
+        Change::ResetPart { from, until, locks } => {
+            session::restore_locks(txn, session, (*from, *until), locks)
         }
         _ => Ok(false),
     }

@@ -197,6 +197,7 @@ fn load_locks(read: &impl Rows, world: &mut World) -> Result<(), Damage> {
     each(read, all::every_locked(), |key, row: LockedRow| {
         if let Key::Locked { session, inode } = key {
             world.locked.insert((session, inode), row.ranges);
+            world.locked.remove(&(session, InodeId(0)));
         }
     })
 }
@@ -549,6 +550,7 @@ fn handles(world: &World, found: &mut Vec<Violation>) {
 /// Lock owners hold their inodes open, no locks conflict, and lock counts are exact.
 fn locks(world: &World, found: &mut Vec<Violation>) {
     let mut locked: BTreeMap<(SessionId, InodeId), u32> = BTreeMap::new();
+    let is_void = |of: &LockOwner| world.sessions.get(&of.session).is_some_and(|row| row.ended);
     for ((inode, owner), spans) in &world.locks {
         let (session, open) = (owner.session, &world.opens);
         require(found, open.contains(&(session, *inode)), || {
@@ -564,14 +566,13 @@ fn locks(world: &World, found: &mut Vec<Violation>) {
         });
         let ranges = u32::try_from(spans.len()).unwrap_or(u32::MAX);
         *locked.entry((session, *inode)).or_default() += ranges;
-        *locked.entry((session, InodeId(0))).or_default() += ranges;
         let others = world.locks.range((*inode, *owner)..).skip(1);
         for ((_, other), theirs) in others.take_while(|((of, _), _)| of == inode) {
             let mut both = spans
                 .iter()
                 .flat_map(|a| theirs.iter().map(move |b| (a, b)));
             let clash = both.any(|(a, b)| conflict((a.range, a.kind), (b.range, b.kind)));
-            require(found, !clash, || {
+            require(found, !clash || is_void(owner) || is_void(other), || {
                 format!("{owner:?} and {other:?} hold conflicting locks on inode {inode}")
             });
         }

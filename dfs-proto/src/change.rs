@@ -444,6 +444,16 @@ pub enum Change {
         /// The name.
         name: Name,
     },
+    /// One part of a `Reset` with too many locks for a message. Only the last part ends more than
+    /// locks. Returns `Done`. Needs revision 12.
+    ResetPart {
+        /// The first file of this part.
+        from: InodeId,
+        /// The first file of the next part; `None` in the last one.
+        until: Option<InodeId>,
+        /// The locks that replace the session's on these files.
+        locks: Vec<(InodeId, LockWish)>,
+    },
 }
 
 /// The reply to a [`Change`].

@@ -353,6 +353,7 @@ pub(crate) fn modified_by(change: &Change) -> Vec<InodeId> {
         | Change::Sync
         | Change::EndSession
         | Change::Reset { .. }
+        | Change::ResetPart { .. }
         | Change::Unlock { .. }
         | Change::Locks { .. }
         | Change::Access { .. }

@@ -69,6 +69,6 @@ fn verb(change: &Change) -> Verb {
         Change::Locks { .. } => Verb::Locks,
         Change::LeaseIds | Change::Outbox(_) => Verb::LeaseIds,
         Change::Sync => Verb::Sync,
-        Change::EndSession | Change::Reset { .. } => Verb::EndSession,
+        Change::EndSession | Change::Reset { .. } | Change::ResetPart { .. } => Verb::EndSession,
     }
 }

@@ -147,7 +147,7 @@ impl Ticks {
         sweep_leases(sessions, now);
         sessions.wait_queues.lock().lapse(now);
         note("ending plain TCP", trust.close_when_joined().await);
-        note("format level", leader.bound_commands().await.map(drop));
+        note("format level", leader.raise_level().await);
         note("key rotation", trust.rotate_if_due(now).await);
         note("renewal", renewal::note_masters(trust).await);
         if now.saturating_sub(self.checkpointed) >= CHECKPOINT_INTERVAL {

@@ -4,6 +4,7 @@ use super::{Leadership, MACHINES_LEVEL, UPKEEP_LEVEL};
 use dfs_meta::{
     command::{Act, MachinesChange},
     tables::{
+        level::{self, Level},
         rows::{BoundedRow, MachinesRow, UpkeepRow},
         txn::Rows,
     },
@@ -63,6 +64,23 @@ impl Leadership {
         match self.have_all_shown(super::level::SIZE_LEVEL) {
             true => self.act(Act::Bound).await.map(|_| true),
             false => Ok(false),
+        }
+    }
+
+    /// Enables the rules of this build's level. Fails until each member has shown that level (M10).
+    pub(crate) async fn log_level(&self) -> Result<(), FsError> {
+        if level::has(&self.reader.view_tables(), Level::LATEST)? {
+            return Ok(());
+        }
+        self.require_all(false, Level::LATEST.0)?;
+        self.act(Act::Level(Level::LATEST)).await.map(drop)
+    }
+
+    /// Logs the levels that all members have shown.
+    pub(crate) async fn raise_level(&self) -> Result<(), FsError> {
+        match self.bound_commands().await? && self.have_all_shown(Level::LATEST.0) {
+            true => self.log_level().await,
+            false => Ok(()),
         }
     }
 

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 /// The level of the log commands that this build applies. A build that adds a command, or changes
 /// the effect of one, raises it, and uses the change only once all members report that level (M10).
-pub(super) const FORMAT_LEVEL: u32 = crate::leadership::TRASH_LEVEL;
+pub(super) const FORMAT_LEVEL: u32 = dfs_meta::tables::level::Level::LATEST.0;
 
 /// A mount or minion of a group polls each master several times within this time.
 pub(super) const POLLS_WITHIN: Duration = Duration::from_secs(8);

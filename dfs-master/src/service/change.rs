@@ -26,6 +26,14 @@ use dfs_proto::{
 };
 use tokio_util::sync::CancellationToken;
 
+/// Whether a change completes the reset of its session.
+fn is_reset(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::Reset { .. } | Change::ResetPart { until: None, .. }
+    )
+}
+
 impl Leader {
     /// Completes and applies a session's change, and returns once its outcome is known. `gone` is
     /// cancelled when the caller can no longer receive the reply.
@@ -84,7 +92,7 @@ impl Leader {
         }
         let writable = footprint.write_lease_on(new);
         let (closed, ends) = (footprint.closes.to_vec(), footprint.ends_session);
-        let resets = matches!(change, Change::Reset { .. });
+        let resets = is_reset(&change);
         let act = Act::Change {
             ticket,
             change,
@@ -189,6 +197,7 @@ impl Leader {
         self.space.account_before(footprint)?;
         match change {
             Change::Reset { .. } => self.require_level(MACHINES_LEVEL)?,
+            Change::ResetPart { .. } => self.log_level().await?,
             Change::Outbox(OutboxChange::OpenWithLocks | OutboxChange::NoteLostLocks) => {
                 self.sessions.require_lost_locks()?;
             }

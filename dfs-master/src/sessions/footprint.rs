@@ -132,6 +132,7 @@ pub(crate) fn footprint(change: &Change) -> Footprint<'_> {
         | Change::Seal { .. }
         | Change::Sync
         | Change::Reset { .. }
+        | Change::ResetPart { .. }
         | Change::Outbox(_)
         | Change::OpenNamed { .. }
         | Change::LeaseIds => none.on_full_disk(Accepted),

@@ -355,7 +355,9 @@ impl Unlocking {
                 Unlocking::Inodes(vec![*inode])
             }
             Change::Close { inodes } => Unlocking::Inodes(inodes.clone()),
-            Change::EndSession | Change::Reset { .. } => Unlocking::Session(session),
+            Change::EndSession | Change::Reset { .. } | Change::ResetPart { .. } => {
+                Unlocking::Session(session)
+            }
             _ => Unlocking::Nothing,
         }
     }

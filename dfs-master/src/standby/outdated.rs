@@ -273,6 +273,7 @@ impl StandbyState {
                 | Change::LeaseIds
                 | Change::Outbox(_)
                 | Change::Reset { .. }
+                | Change::ResetPart { .. }
                 | Change::EndSession
         );
         match is_for_reading || !self.is_unconfirmed() {

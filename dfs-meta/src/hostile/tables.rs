@@ -86,6 +86,7 @@ fn counter(which: Counter, key: &[u8], value: &[u8]) -> Verdict {
         Counter::Index => row::<crate::tables::rows::IndexRow>(key, value),
         Counter::Era => row::<EraRow>(key, value),
         Counter::History => row::<HistoryRow>(key, value),
+        Counter::Level => row::<crate::tables::level::Level>(key, value),
         Counter::Bounded => row::<BoundedRow>(key, value),
         Counter::Running => row::<RunningRow>(key, value),
         Counter::Undo => row::<UndoRow>(key, value),

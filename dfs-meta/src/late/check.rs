@@ -4,12 +4,12 @@ use super::added;
 use crate::tables::{past::Past, rows::HistoryRow};
 use crate::{history::late_pins, tables::rows::DirentRow};
 use crate::{
+    locks,
     namespace::{directory, outbox},
     quota::account,
     tables::{
         damage::Damage,
-        key::{Key, all},
-        rows::{InodeRow, LockRow, OutboxRow},
+        rows::{InodeRow, OutboxRow},
         txn::Rows,
     },
 };
@@ -135,11 +135,8 @@ fn is_unchanged<R: Rows>(
     late: &Late,
     stamp: &Stamp,
 ) -> Result<bool, Damage> {
-    let is_foreign = read.page(
-        all::locks(stamp.inode).prefix(),
-        usize::MAX,
-        |key, _: LockRow| matches!(key, Key::Lock { session: holder, .. } if holder != session),
-    )?;
+    let held = locks::all_of(read, stamp.inode)?;
+    let is_foreign = held.iter().any(|lock| lock.owner.session != session);
     let row = visible(read, late, stamp.inode)?;
     let pinned = pin
         .map(|pin| pin.row::<InodeRow>(stamp.inode))
@@ -153,7 +150,7 @@ fn is_unchanged<R: Rows>(
         )
     };
     let is_unlocked = outbox::has_lost_locks(read, late.origin, stamp.inode)?;
-    if is_unlocked || is_foreign.contains(&true) || row.is_none() {
+    if is_unlocked || is_foreign || row.is_none() {
         return Ok(false);
     }
     Ok(row.is_some_and(matches)

@@ -21,7 +21,10 @@ use dfs_proto::{
     time::Timestamp,
 };
 use dfs_trust::IdentityId;
-use std::ops::{ControlFlow, Range};
+use std::{
+    collections::BTreeSet,
+    ops::{ControlFlow, Range},
+};
 
 /// Maximum rows removed by the command that ends a session.
 const ROWS_AT_ONCE_MAX: u32 = 4096;
@@ -98,20 +101,25 @@ pub fn is_alive(read: &impl Rows, session: SessionId) -> Result<bool, FsError> {
     Ok(row.is_some_and(|row| !row.ended))
 }
 
-/// Passes a session to another process, which holds the locks in `held` except the lost ones.
-pub fn reset(
+/// Gives a session the locks in `held` except the lost ones, and no others on a range of files.
+/// Returns whether that needs another step.
+pub fn restore_locks(
     txn: &mut Txn<'_>,
-    now: Timestamp,
     session: SessionId,
+    files: (InodeId, Option<InodeId>),
     held: &[(InodeId, LockWish)],
-) -> Result<(), FsError> {
+) -> Result<bool, FsError> {
     let lost = txn.row::<LostLocksRow>(session)?.unwrap_or_default();
     if lost.is_outdated && !lost.files.is_empty() {
         return Err(FsError::Locked);
     }
-    locks::release_all(txn, session)?;
-    let retained = held.iter().filter(|(file, _)| !lost.files.contains(file));
-    locks::lock_all(txn, session, retained)?;
+    let lost = BTreeSet::from_iter(lost.files);
+    let retained = held.iter().filter(|(file, _)| !lost.contains(file));
+    locks::restore_step(txn, session, files, retained)
+}
+
+/// Passes a session to another process, after [`restore_locks`].
+pub fn reset(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
     replace_ids(txn, session, None)?;
     seal::by_end_of_session(txn, now, session)?;
     let mut last = None;
@@ -147,8 +155,6 @@ pub fn end(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), 
     if txn.has::<AbandonedRow>(session)? {
         txn.delete::<AbandonedRow>(session);
     }
-    // Release all locks at once, regardless of the budget: other sessions may be waiting.
-    locks::release_all(txn, session)?;
     clear(txn, now, session, ROWS_AT_ONCE_MAX)?;
     Ok(())
 }
@@ -184,6 +190,9 @@ fn clear(
     session: SessionId,
     budget: u32,
 ) -> Result<u32, FsError> {
+    if locks::release_all_step(txn, session)? {
+        return Ok(0);
+    }
     let limit = usize::try_from(budget).expect("32 bits");
     let opens: Vec<InodeId> = txn.page(
         all::opens(session).prefix(),

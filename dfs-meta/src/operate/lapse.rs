@@ -74,6 +74,7 @@ pub fn admit(txn: &mut Txn<'_>, ticket: Ticket, change: &Change) -> Result<(), F
         | Locks { .. }
         | Outbox(_)
         | Reset { .. }
+        | Change::ResetPart { .. }
         | Seal { .. }
         | Sync => Ok(()),
         _ => check(txn, ticket),

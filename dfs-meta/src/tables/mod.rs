@@ -6,6 +6,7 @@
 pub mod ancestors;
 pub mod damage;
 pub mod key;
+pub mod level;
 pub mod past;
 pub mod row;
 pub mod rows;

@@ -228,8 +228,16 @@ fn fill(bench: &Bench, inode: InodeId) {
 
 #[test]
 fn locks_are_limited_and_unlocking_frees_capacity() {
-    use crate::locks::{INODE_RANGES_MAX, SESSION_RANGES_MAX};
+    use crate::{
+        command::Level,
+        locks::{INODE_RANGES_MAX, SESSION_RANGES_MAX},
+    };
     let mut bench = Bench::new();
+    let earlier = bench.machine.tables.transact(|txn| {
+        txn.delete::<Level>(());
+        Ok::<(), FsError>(())
+    });
+    earlier.expect("writes");
     let full = u64::from(SESSION_RANGES_MAX / INODE_RANGES_MAX);
     for file in 10..=10 + full {
         let ticket = bench.next();
@@ -253,6 +261,10 @@ fn locks_are_limited_and_unlocking_frees_capacity() {
     assert!(refused(ask(unlock(10, 0, 1, 1))));
     assert_eq!(ask(unlock(10, 0, 0, 3)), Ok(()));
     assert_eq!(ask(lock(10 + full, 0, 0, 1)), Ok(()));
+    // The session's limit ends with the entry that logs the level.
+    assert!(refused(ask(lock(10 + full, 0, 2, 1))));
+    bench.act(Act::Level(Level::MANY_LOCKS));
+    bench.change(lock(10 + full, 0, 2, 1), Grant::Nothing);
     let found = check(&bench.machine.reader().view_tables());
     assert_eq!(found, Ok(Vec::new()));
     // Ending the session releases all its locks in the same command.

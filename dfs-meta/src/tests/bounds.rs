@@ -17,9 +17,9 @@ use crate::{
 };
 use dfs_proto::{
     attr::{Attr, SetAttr},
-    change::{Change, CommitBytes, Make, XattrMode},
+    change::{Change, CommitBytes, Make, Ticket, XattrMode},
     extent::{Extent, FileRange},
-    id::{BlockId, InodeId, MinionId},
+    id::{BlockId, InodeId, MinionId, SessionId},
     minion::BlockRange,
     session::{
         LockKind, LockWish,
@@ -392,4 +392,99 @@ fn a_handover_of_many_locks_stays_within_the_limit() {
     );
     bench.change(Change::Reset { locks }, Grant::Nothing);
     bench.assert_consistent();
+}
+
+const LOCKED: Range<u64> = 100..1200;
+
+/// Sixteen locks of different owners on each file.
+fn locks_on(files: Range<u64>) -> Vec<(InodeId, LockWish)> {
+    let wish = |owner| LockWish {
+        owner,
+        range: FileRange::of(owner, 1),
+        kind: LockKind::Exclusive,
+        pid: 1,
+    };
+    files
+        .flat_map(|file| (0..16).map(move |owner| (InodeId(file), wish(owner))))
+        .collect()
+}
+
+fn with_locks() -> Bench {
+    let (mut bench, locks) = (Bench::new(), locks_on(LOCKED));
+    LOCKED.for_each(|file| add(&mut bench, InodeId(file), &[], 0));
+    let act = request(&mut bench, Change::Reset { locks });
+    in_steps(&mut bench, act, |_| {});
+    assert_eq!(locked(&bench), Vec::from_iter(LOCKED));
+    bench
+}
+
+fn locked(bench: &Bench) -> Vec<u64> {
+    let reader = bench.reader();
+    LOCKED
+        .filter(|file| !reader.locks(InodeId(*file)).unwrap().is_empty())
+        .collect()
+}
+
+#[test]
+fn the_locks_of_an_ended_session_are_free_at_once_and_removed_in_steps() {
+    let (mut bench, session) = (with_locks(), SessionId(99));
+    bench.step(Act::EndSession { session: SESSION });
+    assert!(locked(&bench).is_empty());
+    let (inode, wish) = locks_on(1199..1200)[0];
+    let has_rows = |bench: &Bench| {
+        bench
+            .reader()
+            .view_tables()
+            .any(all::locks_of(inode, SESSION).prefix())
+    };
+    assert_eq!(has_rows(&bench), Ok(true));
+    let (host, purpose) = Default::default();
+    bench.act(Act::OpenSession {
+        session,
+        host,
+        purpose,
+    });
+    let open = Change::Open {
+        inode,
+        truncate: false,
+        kill_privileges: false,
+    };
+    for change in [
+        open,
+        Change::Locks {
+            inode,
+            held: vec![wish],
+        },
+    ] {
+        let ticket = Ticket {
+            session,
+            ..bench.next()
+        };
+        bench.ask(ticket, change, Grant::Nothing).1.unwrap();
+    }
+    collect(&mut bench);
+    assert_eq!((has_rows(&bench), locked(&bench)), (Ok(false), vec![1199]));
+}
+
+#[test]
+fn a_reset_and_a_close_release_locks_in_steps_and_spare_the_others() {
+    let mut bench = with_locks();
+    let part = Change::ResetPart {
+        from: InodeId(200),
+        until: Some(InodeId(900)),
+        locks: locks_on(200..300),
+    };
+    let (act, spared) = (
+        request(&mut bench, part),
+        Vec::from_iter((100..300).chain(900..1200)),
+    );
+    in_steps(&mut bench, act, |bench| {
+        let now = locked(bench);
+        assert!(spared.iter().all(|file| now.contains(file)));
+    });
+    assert_eq!(locked(&bench), spared);
+    let inodes = (101..1200).map(InodeId).collect();
+    let act = request(&mut bench, Change::Close { inodes });
+    in_steps(&mut bench, act, |_| {});
+    assert_eq!(locked(&bench), [100]);
 }

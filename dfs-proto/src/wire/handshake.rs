@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
-const REVISION: u8 = 11;
+const REVISION: u8 = 12;
 /// The first revision with the services and calls for several masters.
 pub const GROUP_REVISION: u8 = 2;
 /// The first revision with acquisitions.
@@ -51,6 +51,8 @@ pub const TRASH_REVISION: u8 = 11;
 pub const WATCH_REVISION: u8 = 11;
 /// The first revision with surveys, distances and the times of epochs.
 pub const DISTANCE_REVISION: u8 = 11;
+/// The first revision with resets in parts.
+pub const MANY_LOCKS_REVISION: u8 = 12;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

@@ -24,7 +24,9 @@ use dfs_proto::{
 };
 use dfs_proto::{
     session::late::{Late, OutboxChange, SetAside},
-    wire::{LATE_REVISION, LOST_LOCKS_REVISION, TRASH_REVISION, WATCH_REVISION},
+    wire::{
+        LATE_REVISION, LOST_LOCKS_REVISION, MANY_LOCKS_REVISION, TRASH_REVISION, WATCH_REVISION,
+    },
 };
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -112,6 +114,7 @@ fn first_revision(change: &Change) -> u8 {
             LOST_LOCKS_REVISION
         }
         Change::Outbox(_) => LATE_REVISION,
+        Change::ResetPart { .. } => MANY_LOCKS_REVISION,
         Change::OpenNamed { .. } => WATCH_REVISION,
         _ if change.leaves_whiteout() => WATCH_REVISION,
         _ => 0,

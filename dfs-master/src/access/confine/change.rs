@@ -88,7 +88,7 @@ impl Bounds<'_> {
                 Ok(())
             }
             Change::Locks { inode, .. } => self.admit(inode, Need::Stat),
-            Change::Reset { locks } => {
+            Change::Reset { locks } | Change::ResetPart { locks, .. } => {
                 locks.retain_mut(|(inode, _)| self.admit(inode, Need::Stat).is_ok());
                 Ok(())
             }

@@ -61,6 +61,8 @@ pub enum Counter {
     Offsite,
     /// `C E`: a time in each recent epoch.
     EpochTimes,
+    /// `C L`: the logged format level.
+    Level,
 }
 
 impl Counter {
@@ -95,6 +97,7 @@ impl Counter {
             Counter::Trash => b'T',
             Counter::Offsite => b'O',
             Counter::EpochTimes => b'E',
+            Counter::Level => b'L',
         }
     }
 
@@ -129,6 +132,7 @@ impl Counter {
             b'T' => Counter::Trash,
             b'O' => Counter::Offsite,
             b'E' => Counter::EpochTimes,
+            b'L' => Counter::Level,
             _ => return None,
         })
     }

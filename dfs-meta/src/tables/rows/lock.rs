@@ -21,7 +21,7 @@ row!(LockRow, "lock", (inode, owner): (InodeId, LockOwner) => Key::Lock {
     owner: owner.number,
 });
 
-/// A session's count of locked ranges on an inode, or its total at inode 0; never zero.
+/// A session's count of locked ranges on an inode; never zero. Before level 10, inode 0 has the total.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LockedRow {
     /// The number of ranges.

@@ -30,7 +30,7 @@ use std::{cell::Cell, env, sync::LazyLock};
 static IS_CHECKED: LazyLock<bool> =
     LazyLock::new(|| cfg!(debug_assertions) || env::var_os("DFS_CHECK_TRANSACTIONS").is_some());
 
-/// The most rows that a command changes (N14). The end of a session with all its locks comes closest.
+/// The most rows that a command changes (N14).
 const CHANGED_MAX: usize = 65_536;
 
 /// The most rows that a command's scans pass.

@@ -17,7 +17,7 @@ mod ranges;
 
 use crate::{
     apply::{Machine, Settings, Storage},
-    command::{Act, Command, Grant, Outcome, Position},
+    command::{Act, Command, Grant, Level, Outcome, Position},
     fsck::{Faults, audit},
     oracle::check,
     reader::Reader,
@@ -77,7 +77,11 @@ impl Pair {
             mode: 0o755,
         };
         let now = Timestamp::EPOCH;
-        pair.apply([format, Act::Bound].map(|act| Command { now, act }).into());
+        pair.apply(
+            [format, Act::Level(Level::LATEST)]
+                .map(|act| Command { now, act })
+                .into(),
+        );
         pair
     }
 

@@ -464,15 +464,9 @@ impl Plain {
                 let what = (*len, *kill_privileges);
                 self.clone_range(now, session, (*source, *from), (*inode, *at), what)
             }
-            Change::MakeUnnamed { .. }
-            | Change::LinkUnnamed { .. }
-            | Change::LeaseIds
-            | Change::OpenNamed { .. }
-            | Change::Reset { .. }
-            | Change::Outbox(_)
-            | Change::Remove { .. } => unreachable!("not driven"),
             Change::Access { accesses } => self.access(now, accesses),
             Change::Locks { inode, held } => self.replace_locks(session, *inode, held),
+            _ => unreachable!("not driven"),
         }
     }
 

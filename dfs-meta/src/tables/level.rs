@@ -1,0 +1,30 @@
+//! The logged format level (`C L`), which selects the applier's rules from level 10 on.
+//!
+//! A new rule asks [`has`], and retains the old one for earlier entries. Masters of different builds
+//! then apply one log alike (M10).
+
+use super::{
+    damage::Damage,
+    key::{Counter, Key},
+    row::row,
+    txn::Rows,
+};
+use serde::{Deserialize, Serialize};
+
+/// A format level, and the row with the highest one that all masters have shown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// A session may have any number of locks, which change in steps.
+    pub const MANY_LOCKS: Level = Level(10);
+    /// The level of this build.
+    pub const LATEST: Level = Level(10);
+}
+
+row!(Level, "format level", (): () => Key::Counter(Counter::Level));
+
+/// Whether the rules of a level apply.
+pub fn has(read: &impl Rows, level: Level) -> Result<bool, Damage> {
+    Ok(read.row::<Level>(())? >= Some(level))
+}
