@@ -10,6 +10,7 @@ pub(crate) mod locks;
 mod names;
 mod outage;
 mod past;
+mod reset;
 pub(crate) mod succession;
 
 use crate::tasks::save::Saver;
@@ -440,6 +441,12 @@ impl Dfs {
             return Err(Error::Unfitting("to Open".to_owned()));
         };
         self.fresh_handle(self.table.add(&self.core, &session, view, source.index))
+    }
+
+    /// Panics if an open file is in a wrong stage. Only for tests that run the client on one thread.
+    #[doc(hidden)]
+    pub fn check_open_files(&self) {
+        self.table.check();
     }
 
     /// [`Table::hold`] with a deadline.

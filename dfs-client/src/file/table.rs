@@ -5,11 +5,11 @@
 //!
 //! A file that mounts lock or write in turns stays open briefly even without a lease.
 //!
-//! An inode is in `files` (open at the master), in `closing`, in `opening`, or in none. Opens wait
-//! while it is in `closing` or `opening`.
+//! `stages` makes the decisions. This file supplies the facts, and sends the closes.
 
 mod acquired;
 pub(crate) mod journals;
+mod stages;
 
 pub(crate) use acquired::scan_interval;
 
@@ -20,10 +20,10 @@ use crate::{
 };
 use dfs_host::task;
 use dfs_proto::{change::Change, extent::INLINE_BYTES_MAX, id::InodeId, view::View};
-use lru::LruCache;
 use parking_lot::Mutex;
+use stages::{Limits, Need, Stages};
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
@@ -38,53 +38,23 @@ pub(crate) const CLOSE_DELAY: Duration = Duration::from_millis(50);
 /// Interval between scans of the retained idle files.
 pub(crate) const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Maximum time and count for retaining idle files. The time is short: if this client dies, readers
-/// of those files wait for its session to expire.
-const KEEP: Duration = Duration::from_secs(30);
-const KEPT_MAX: usize = 16_384;
+const LIMITS: Limits = Limits {
+    closed: CLOSE_MAX,
+    kept: 16_384,
+};
 
 /// The files that are held open.
+#[derive(Default)]
 pub(crate) struct Table {
-    files: Mutex<HashMap<InodeId, Arc<File>>>,
-    /// Files whose last handle was released.
-    idle: Mutex<Vec<InodeId>>,
-    /// The retained idle files, with the time at which each became idle.
-    kept: Mutex<LruCache<InodeId, Duration>>,
-    /// The acquired files, with the time of the acquisition.
-    acquired: Mutex<LruCache<InodeId, Duration>>,
-    /// The idle files that were locked or written elsewhere, with the time at which each became idle.
-    lingering: Mutex<LruCache<InodeId, Duration>>,
-    closing: Mutex<HashSet<InodeId>>,
-    opening: Mutex<HashSet<InodeId>>,
-    /// Files whose close did not reach the master.
-    unreported: Mutex<Vec<Arc<File>>>,
-    /// Files that have lost their locks.
+    files: Mutex<Stages<Arc<File>>>,
+    /// Files that have lost their locks. Their handles outlive their entries in `files`.
     unlocked: Mutex<Vec<Weak<File>>>,
-    /// Signals that an inode has left `closing` or `opening`.
+    /// Signals the end of an open or a close.
     closed: Notify,
-    /// Signals a new entry in `idle`.
+    /// Signals a released file.
     pub(crate) released: Notify,
     /// Signals that another session waits for closes.
     pub(crate) awaited: Notify,
-}
-
-impl Default for Table {
-    fn default() -> Table {
-        Table {
-            files: Mutex::default(),
-            idle: Mutex::default(),
-            kept: Mutex::new(LruCache::unbounded()),
-            acquired: Mutex::new(LruCache::unbounded()),
-            lingering: Mutex::new(LruCache::unbounded()),
-            closing: Mutex::default(),
-            opening: Mutex::default(),
-            unreported: Mutex::default(),
-            unlocked: Mutex::default(),
-            closed: Notify::default(),
-            released: Notify::default(),
-            awaited: Notify::default(),
-        }
-    }
 }
 
 /// The exclusive right to open a file that is not held. Otherwise one open could truncate it while
@@ -96,7 +66,7 @@ pub(crate) struct Opening {
 
 impl Drop for Opening {
     fn drop(&mut self) {
-        self.table.opening.lock().remove(&self.inode);
+        self.table.files.lock().end_request(self.inode, None);
         self.table.closed.notify_waiters();
     }
 }
@@ -104,7 +74,7 @@ impl Drop for Opening {
 impl Table {
     /// The file, if it is held.
     pub(crate) fn get(&self, inode: InodeId) -> Option<Arc<File>> {
-        self.files.lock().get(&inode).cloned()
+        self.files.lock().get(inode).cloned()
     }
 
     /// The file, if it is small and idle, and mounts use it in turns.
@@ -120,7 +90,7 @@ impl Table {
 
     /// Returns all held files.
     pub(crate) fn all(&self) -> Vec<Arc<File>> {
-        self.files.lock().values().cloned().collect()
+        self.files.lock().all().cloned().collect()
     }
 
     /// Adds a handle to a held file, after any open or close in progress. Also returns the count of
@@ -135,17 +105,15 @@ impl Table {
             closed.as_mut().enable();
             {
                 let mut files = self.files.lock();
-                if let Some(file) = files.get(&inode) {
-                    if file.check_lost().is_ok() {
-                        return Ok((file.clone(), file.hold()));
-                    }
-                    // Existing handles fail; this open gets a fresh file.
-                    file.lose();
-                    files.remove(&inode);
+                if let Some(held) = add_handle(&mut files, inode) {
+                    return Ok(held);
                 }
-                if !self.closing.lock().contains(&inode) && self.opening.lock().insert(inode) {
-                    // Drop an unreported close, which would undo the new open.
-                    self.unreported.lock().retain(|file| file.inode != inode);
+                if let Some(lost) = files.get(inode) {
+                    // Existing handles fail; this open gets a fresh file.
+                    lost.lose();
+                    files.forget(inode);
+                }
+                if files.begin_open(inode) {
                     let table = self.clone();
                     return Err(Opening { table, inode });
                 }
@@ -156,9 +124,7 @@ impl Table {
 
     /// As [`Table::hold`], but only for a file that is held now.
     pub(crate) fn try_hold(&self, inode: InodeId) -> Option<(Arc<File>, u64)> {
-        let files = self.files.lock();
-        let file = files.get(&inode).filter(|file| file.check_lost().is_ok())?;
-        Some((file.clone(), file.hold()))
+        add_handle(&mut self.files.lock(), inode)
     }
 
     /// Adds a handle to a file that the master has just opened.
@@ -170,16 +136,14 @@ impl Table {
         index: u64,
     ) -> (Arc<File>, u64) {
         let mut files = self.files.lock();
-        let known = files.get(&view.attr.inode);
-        if let Some(file) = known.filter(|file| file.check_lost().is_ok()) {
-            let seen = file.hold();
-            file.learn(view, index);
-            return (file.clone(), seen);
+        let inode = view.attr.inode;
+        if let Some(held) = add_handle(&mut files, inode) {
+            held.0.learn(view, index);
+            return held;
         }
-        if let Some(lost) = known {
+        if let Some(lost) = files.get(inode) {
             lost.lose();
         }
-        let inode = view.attr.inode;
         let file = Arc::new(File::new(core.clone(), session.clone(), view, index));
         let seen = file.hold();
         files.insert(inode, file.clone());
@@ -210,105 +174,39 @@ impl Table {
 
     /// Records the release of a file's last handle.
     pub(crate) fn release(&self, inode: InodeId) {
-        self.idle.lock().push(inode);
+        self.files.lock().release(inode);
         self.released.notify_one();
     }
 
     /// Queues a file for closing if it is idle, because it is about to change or is lost.
     pub(crate) fn let_go(&self, inode: InodeId) {
-        if self.files.lock().contains_key(&inode) {
-            self.release(inode);
+        if self.files.lock().release(inode) {
+            self.released.notify_one();
         }
     }
 
-    /// Moves the files to close from `files` to `closing`. Also returns whether any remain.
-    fn take_closable(&self, core: &Core) -> (Vec<Arc<File>>, bool) {
-        let mut idle = std::mem::take(&mut *self.idle.lock());
-        let now = core.now();
-        idle.sort_unstable();
-        idle.dedup();
-        let mut stay = Vec::new();
-        let mut gone: Vec<Arc<File>> = Vec::new();
-        {
-            let mut files = self.files.lock();
-            let mut closing = self.closing.lock();
-            // Skip reopened files; they are closed again later.
-            let unreported = std::mem::take(&mut *self.unreported.lock());
-            for file in unreported {
-                if !files.contains_key(&file.inode) && closing.insert(file.inode) {
-                    gone.push(file);
-                }
-            }
-            for inode in idle {
-                let Some(file) = files.get(&inode) else {
-                    continue;
-                };
-                if !file.is_idle() {
-                    // The file is reopened or unflushed. A reopened file is queued again at its
-                    // release.
-                    if file.is_unsent() || file.is_unlocking() {
-                        stay.push(inode);
-                    }
-                // The last close releases all locks, even if their unlock failed.
-                } else if is_worth_keeping(core, inode) && !file.locks.ever() {
-                    file.give_back_stream();
-                    self.kept.lock().put(inode, now);
-                    self.lingering.lock().pop(&inode);
-                } else if is_used_in_turns(core, file) {
-                    file.give_back_stream();
-                    self.kept.lock().pop(&inode);
-                    self.lingering.lock().put(inode, now);
-                } else if gone.len() >= CLOSE_MAX {
-                    stay.push(inode);
-                } else {
-                    closing.insert(inode);
-                    gone.extend(files.remove(&inode));
-                }
-            }
-            let mut kept = self.kept.lock();
-            while let Some((inode, since)) = kept.peek_lru().map(|(inode, since)| (*inode, *since))
-            {
-                let too_old = since + KEEP <= now || !is_worth_keeping(core, inode);
-                let idle = files.get(&inode).is_some_and(|file| file.is_idle());
-                if gone.len() >= CLOSE_MAX || (idle && !too_old && kept.len() <= KEPT_MAX) {
-                    break;
-                }
-                kept.pop_lru();
-                let is_dear = kept.len() < KEPT_MAX
-                    && core.master.is_distant()
-                    && is_worth_keeping(core, inode);
-                if idle && is_dear && !files[&inode].state.lock().lease.is_usable() {
-                    // No reader waits for a file without a write lease.
-                    kept.put(inode, now);
-                } else if idle {
-                    closing.insert(inode);
-                    gone.extend(files.remove(&inode));
-                }
-            }
-        }
-        self.take_unused(now, &mut gone);
-        let again = !stay.is_empty() || gone.len() >= CLOSE_MAX;
-        self.idle.lock().extend(stay);
-        (gone, again)
+    /// Panics if the table's invariant is broken. No other thread may release a handle meanwhile.
+    pub(crate) fn check(&self) {
+        self.files.lock().check(|file| has_handle(file));
     }
 
     /// Closes the idle, flushed files that are not retained. Returns the pause before the next round,
     /// if any files remain.
     pub(crate) async fn close_idle(&self, core: &Core) -> Result<Option<Duration>, Error> {
         let _no_acquisition = core.closing.read().await;
-        let (gone, again) = self.take_closable(core);
+        let (gone, again) = self
+            .files
+            .lock()
+            .sweep(core.now(), LIMITS, |file| review(core, file));
         // The kernel's pages of lost files may hold data that was never sent.
         let lost = gone.iter().filter(|file| file.check_lost().is_err());
         lost.for_each(|file| file.lose());
         let outcome = close(core, &gone).await;
-        if outcome.is_err() {
-            self.unreported.lock().extend(gone.iter().cloned());
-        }
-        let mut closing = self.closing.lock();
+        let mut files = self.files.lock();
         for file in &gone {
-            closing.remove(&file.inode);
+            files.end_request(file.inode, outcome.is_err().then(|| file.clone()));
         }
-        drop(closing);
+        drop(files);
         self.closed.notify_waiters();
         let pause = if gone.len() < CLOSE_MAX {
             CLOSE_DELAY
@@ -320,7 +218,7 @@ impl Table {
 
     /// Returns the inodes that are being closed.
     pub(crate) fn are_closing(&self) -> Vec<InodeId> {
-        self.closing.lock().iter().copied().collect()
+        self.files.lock().closing()
     }
 
     /// Waits for any close of `inode` in progress.
@@ -329,7 +227,7 @@ impl Table {
             let closed = self.closed.notified();
             tokio::pin!(closed);
             closed.as_mut().enable();
-            if !self.closing.lock().contains(&inode) {
+            if !self.files.lock().is_closing(inode) {
                 return;
             }
             closed.await;
@@ -345,9 +243,41 @@ impl Table {
     /// Removes a lost file. Its handles fail, and a new open gets the current state.
     pub(crate) fn forget(&self, lost: &Arc<File>) {
         let mut files = self.files.lock();
-        if files.get(&lost.inode).is_some_and(|f| Arc::ptr_eq(f, lost)) {
-            files.remove(&lost.inode);
+        if files.get(lost.inode).is_some_and(|f| Arc::ptr_eq(f, lost)) {
+            files.forget(lost.inode);
         }
+    }
+}
+
+/// Adds a handle to a held file, unless it is lost.
+fn add_handle(files: &mut Stages<Arc<File>>, inode: InodeId) -> Option<(Arc<File>, u64)> {
+    let file = files.get(inode).filter(|file| file.check_lost().is_ok())?;
+    let held = (file.clone(), file.hold());
+    files.hold(inode);
+    Some(held)
+}
+
+fn has_handle(file: &File) -> bool {
+    file.state.lock().handles > 0
+}
+
+/// Returns the reason to leave a file open. An idle file releases its dedicated block.
+fn review(core: &Core, file: &File) -> Need {
+    if has_handle(file) {
+        return Need::Handle;
+    }
+    if !file.is_idle() {
+        return Need::Unsent;
+    }
+    file.give_back_stream();
+    // The last close releases all locks, even if their unlock failed.
+    match is_worth_keeping(core, file.inode) && !file.locks.ever() {
+        true if file.is_unused.load(Ordering::Relaxed) => Need::Expected,
+        // No reader waits for a file without a write lease.
+        true if core.master.is_distant() && !file.state.lock().lease.is_usable() => Need::Distant,
+        true => Need::Leased,
+        false if is_used_in_turns(core, file) => Need::Turns,
+        false => Need::Nothing,
     }
 }
 
@@ -374,7 +304,6 @@ fn is_used_in_turns(core: &Core, file: &File) -> bool {
 async fn close(core: &Core, gone: &[Arc<File>]) -> Result<(), Error> {
     let mut by_session: HashMap<u64, (Arc<Session>, Vec<InodeId>)> = HashMap::new();
     for file in gone {
-        file.give_back_stream();
         let session = file.session();
         let list = by_session.entry(session.id.0);
         let (_, inodes) = list.or_insert_with(|| (session, Vec::new()));

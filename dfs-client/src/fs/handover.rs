@@ -1,11 +1,10 @@
 //! The predecessor's side of a handover: it leaves nothing in the journal that a crash would lose.
 
-use super::{Dfs, succession::Inheritance};
+use super::{Dfs, reset, succession::Inheritance};
 use crate::{
     error::{Error, HandoverError},
     tasks,
 };
-use dfs_proto::change::Change;
 use futures::future::join_all;
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::timeout;
@@ -100,10 +99,11 @@ impl Handover {
         });
         master.journal.freeze();
         // A write lease without a process would get the session fenced.
-        let reset = Change::Reset {
-            locks: inheritance.locks(),
-        };
-        let _ = timeout(RESET_WAIT, master.change(&session, reset)).await;
+        let _ = timeout(
+            RESET_WAIT,
+            reset::send(master, &session, inheritance.locks()),
+        )
+        .await;
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! The successor's side of a handover or crash: continues the session in a journal.
 
-use super::Dfs;
+use super::{Dfs, reset};
 use crate::outbox::{Base, Places, Unsent, legacy};
 use crate::write::Dirty;
 use crate::{
@@ -432,14 +432,7 @@ impl Successor {
                 .change(session, Change::Outbox(OutboxChange::Pin))
                 .await?;
         }
-        master
-            .change(
-                session,
-                Change::Reset {
-                    locks: inheritance.locks(),
-                },
-            )
-            .await?;
+        reset::send(master, session, inheritance.locks()).await?;
         let (mut held, mut next) = (Held::new(), Some(InodeId(0)));
         while let Some(after) = next {
             let page = master.holdings(session.id, after).await?;

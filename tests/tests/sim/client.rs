@@ -79,6 +79,7 @@ impl Client {
             let cuts = client.world.book().cuts;
             if client.cuts == cuts {
                 client.act().await;
+                client.dfs.check_open_files();
             } else {
                 client = client.start_over().await;
                 client.verify_names(cuts).await;

@@ -191,11 +191,6 @@ impl File {
         self.state.lock().buffer.bytes()
     }
 
-    /// Whether locks of handles that are closed are still being unlocked.
-    pub(crate) fn is_unlocking(&self) -> bool {
-        self.locks.leaving()
-    }
-
     /// Applies uncommitted writes to `attr`.
     pub(crate) fn overlay(&self, attr: &mut Attr) {
         let state = self.state.lock();

@@ -1,6 +1,6 @@
 //! The files that an acquisition has opened ahead of any program. They close soon unless one follows.
 
-use super::{CLOSE_MAX, IDLE_SCAN_INTERVAL, Table};
+use super::{IDLE_SCAN_INTERVAL, Table};
 use crate::{
     file::{File, core::Core},
     link::Session,
@@ -35,10 +35,10 @@ impl Table {
         index: u64,
     ) -> Option<Arc<File>> {
         let (inode, mut files) = (attr.inode, self.files.lock());
-        if self.opening.lock().contains(&inode) {
+        if files.is_opening(inode) {
             return None;
         }
-        let file = files.entry(inode).or_insert_with(|| {
+        let file = files.get(inode).cloned().unwrap_or_else(|| {
             let is_known = content.is_some();
             let content = content.unwrap_or_else(|| Content::Extents(Layout::default()));
             let file = File::new(
@@ -56,44 +56,24 @@ impl Table {
             file.is_unused.store(true, Ordering::Relaxed);
             file.upcoming_at
                 .store(core.upcoming.lock().push(attr), Ordering::Relaxed);
-            Arc::new(file)
+            let file = Arc::new(file);
+            files.insert(inode, file.clone());
+            file
         });
-        self.acquired.lock().put(inode, core.now());
-        (file.session().id == session.id && file.check_lost().is_ok()).then(|| file.clone())
+        if file.is_unused.load(Ordering::Relaxed) {
+            files.acquire(inode, core.now());
+        }
+        (file.session().id == session.id && file.check_lost().is_ok()).then_some(file)
     }
 
     pub(crate) fn has_acquired(&self) -> bool {
-        !self.acquired.lock().is_empty() || !self.lingering.lock().is_empty()
+        self.files.lock().has_brief()
     }
 
     /// Has all unused acquired files closed in the next round.
     pub(crate) fn expire_acquired(&self) {
-        self.acquired
-            .lock()
-            .iter_mut()
-            .for_each(|(_, since)| *since = Duration::ZERO);
+        self.files.lock().expire_acquired();
         self.released.notify_one();
-    }
-
-    /// Moves the expired files to `gone` and `closing`: the lingering ones, and the acquired ones that
-    /// no program has opened.
-    pub(super) fn take_unused(&self, now: Duration, gone: &mut Vec<Arc<File>>) {
-        let mut files = self.files.lock();
-        for (list, may_be_used) in [(&self.acquired, false), (&self.lingering, true)] {
-            let mut list = list.lock();
-            while gone.len() < CLOSE_MAX
-                && let Some((&inode, &since)) = list.peek_lru()
-                && since + ACQUIRED_IDLE_MAX <= now
-            {
-                list.pop_lru();
-                if files.get(&inode).is_some_and(|file| {
-                    (may_be_used || file.is_unused.load(Ordering::Relaxed)) && file.is_idle()
-                }) {
-                    self.closing.lock().insert(inode);
-                    gone.extend(files.remove(&inode));
-                }
-            }
-        }
     }
 
     /// Prefetches the files that follow an acquired one, at its first read.
