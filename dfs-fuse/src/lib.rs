@@ -10,6 +10,7 @@ mod attr;
 mod caller;
 mod departures;
 mod errno;
+mod fair;
 mod forget;
 mod handles;
 mod handoff;

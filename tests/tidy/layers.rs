@@ -224,7 +224,10 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "dfs-fuse",
         &[
-            (0, &["settings", "errno", "attr", "accesses", "record"]),
+            (
+                0,
+                &["settings", "errno", "fair", "attr", "accesses", "record"],
+            ),
             (
                 1,
                 &[

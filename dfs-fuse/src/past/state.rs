@@ -149,7 +149,7 @@ impl Past {
                     .snapshot
             }
         };
-        self.whole.get_or_init(|| self.pins.hold(snapshot));
+        self.whole.get_or_init(|| self.pins.hold(snapshot, None));
         self.pins.send(&self.dfs, false).await;
         let tree = Tree {
             base,
@@ -178,14 +178,14 @@ impl Past {
         Ok(move |past: &Past| {
             // A copy may be between two files.
             let numbers = places.iter().filter_map(|place| place.tree.snapshot);
-            numbers.for_each(|snapshot| drop(past.pins.hold(snapshot)));
+            numbers.for_each(|snapshot| drop(past.pins.hold(snapshot, None)));
             past.inodes.inherit(places, past.dfs.journal());
             if let Some(snapshot) = past
                 .inodes
                 .get(InodeId::ROOT.0)
                 .and_then(|root| root.place.tree.snapshot)
             {
-                past.whole.get_or_init(|| past.pins.hold(snapshot));
+                past.whole.get_or_init(|| past.pins.hold(snapshot, None));
             }
             for Opened {
                 handle,
@@ -236,7 +236,7 @@ impl Past {
                 .place
                 .tree
                 .snapshot
-                .map(|snapshot| self.pins.hold(snapshot)),
+                .map(|snapshot| self.pins.hold(snapshot, Some(visitor.uid))),
             inode,
             visitor,
             file: OnceCell::new(),

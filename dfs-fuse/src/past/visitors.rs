@@ -14,7 +14,7 @@ const NOBODY: u32 = 65_534;
 /// The caller of a request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub(super) struct Visitor {
-    uid: u32,
+    pub(super) uid: u32,
     gid: u32,
     /// `None` if /proc hides them.
     groups: Option<Vec<u32>>,

@@ -2,6 +2,7 @@
 
 use super::{nudge, watches};
 use crate::{
+    fair,
     mount::{channel::Point, options},
     settings::Settings,
 };
@@ -105,16 +106,14 @@ impl Subscription {
         let has_entry = |folder| fs::read_dir(folder).is_ok_and(|mut all| all.next().is_some());
         let found =
             spawn_blocking(move || switch.is_none_or(has_entry).then(|| watches::find(&device)));
-        let (mut found, cost) = found.await.ok().flatten().unwrap_or_default();
-        if let Some(&beyond) = found.iter().nth(WATCHED_MAX) {
-            if self.watched.len() < WATCHED_MAX {
-                tracing::warn!(
-                    "programs watch {} inodes; only the oldest {WATCHED_MAX} get events of other mounts",
-                    found.len()
-                );
-            }
-            found.split_off(&beyond);
+        let (users, cost) = found.await.ok().flatten().unwrap_or_default();
+        let count = BTreeSet::from_iter(users.values().flatten()).len();
+        if count > WATCHED_MAX && self.watched.len() < WATCHED_MAX {
+            tracing::warn!(
+                "programs watch {count} inodes; only {WATCHED_MAX} get events of other mounts, the oldest of each user"
+            );
         }
+        let found = fair::choose(users.into_values(), WATCHED_MAX);
         if let Some(previous) = previous {
             // A restart must cover the new watches too.
             self.next.since = match self.watched.is_empty() {

@@ -5,11 +5,17 @@ use nix::sys::{
     resource::{UsageWho, getrusage},
     time::TimeValLike,
 };
-use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::MetadataExt,
+    path::Path,
+    time::Duration,
+};
 
-/// Returns the watched inodes of the device `MAJOR:MINOR`, and the processor time of the search. Blocks.
-pub(super) fn find(device: &str) -> (BTreeSet<InodeId>, Duration) {
-    let (before, mut watched) = (used(), BTreeSet::new());
+/// Returns each user's watched inodes of the device `MAJOR:MINOR`, and the processor time of the search. Blocks.
+pub(super) fn find(device: &str) -> (BTreeMap<u32, BTreeSet<InodeId>>, Duration) {
+    let (before, mut watched) = (used(), BTreeMap::<_, BTreeSet<_>>::new());
     let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
     let is_process = |entry: &fs::DirEntry| {
         entry
@@ -28,7 +34,9 @@ pub(super) fn find(device: &str) -> (BTreeSet<InodeId>, Duration) {
                 && let Ok(text) =
                     fs::read_to_string(process.join("fdinfo").join(descriptor.file_name()))
             {
-                watched.extend(text.lines().filter_map(|line| watched_in(line, device)));
+                let user = fs::metadata(&process).map_or(0, |folder| folder.uid());
+                let own = watched.entry(user).or_default();
+                own.extend(text.lines().filter_map(|line| watched_in(line, device)));
             }
         }
     }
