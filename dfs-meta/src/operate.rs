@@ -79,7 +79,7 @@ pub fn operate(
             seal::by_writer(txn, now, session, *block, *length).map(|()| Changed::Done)
         }
         Change::LeaseIds => lease_ids(txn, session, grant),
-        Change::Sync | Change::ResetPart { .. } => Ok(Changed::Done),
+        Change::Sync | Change::ResetPart { until: Some(_), .. } => Ok(Changed::Done),
         Change::Outbox(change) => lapse::report(txn, now, session, *change),
         Change::Reset { .. } | Change::ResetPart { until: None, .. } => {
             session::reset(txn, now, session).map(|()| Changed::Done)

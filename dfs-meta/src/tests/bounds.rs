@@ -488,3 +488,14 @@ fn a_reset_and_a_close_release_locks_in_steps_and_spare_the_others() {
     in_steps(&mut bench, act, |_| {});
     assert_eq!(locked(&bench), [100]);
 }
+
+#[test]
+fn only_the_last_part_of_a_reset_ends_the_leased_ids() {
+    let mut bench = Bench::new();
+    bench.change(Change::LeaseIds, Grant::Ids(50..60));
+    for (until, ids) in [(Some(FILE), Some(50..60)), (None, None)] {
+        let (from, locks) = (InodeId(0), Vec::new());
+        bench.change(Change::ResetPart { from, until, locks }, Grant::Nothing);
+        assert_eq!(bench.reader().session(SESSION).unwrap().unwrap().ids, ids);
+    }
+}
