@@ -54,6 +54,11 @@ impl Dfs {
         Ok(())
     }
 
+    /// The inode under `name`, if the entry is leased.
+    pub fn try_named(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
+        self.core.attrs.name(parent, name, self.now())?.0
+    }
+
     /// The inode that the cache has for `name`, even if the entry has expired.
     pub fn last_named(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.core.attrs.old_name(parent, name)
