@@ -32,6 +32,12 @@ pub trait CacheHolder: Send + Sync + fmt::Debug {
         }))
     }
 
+    /// Whether the holder writes back no page of a file until its own call to this client returns.
+    /// A blocked invalidation then completes by itself after that call.
+    fn withholds_pages(&self, _: InodeId) -> bool {
+        false
+    }
+
     /// Invalidates the attributes of `inodes`, and `names`, which are grouped by directory.
     fn forget_all(
         &self,

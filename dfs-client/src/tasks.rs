@@ -260,6 +260,16 @@ async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)
     core.master.committed(session, last).await;
 }
 
+fn note_rewrites(core: &Core, events: &[Event]) {
+    for event in events {
+        if let Event::Recall(recall) = event
+            && recall.content
+        {
+            core.rewrites.lock().note(recall.inode, core.now());
+        }
+    }
+}
+
 fn everything_of(inode: InodeId) -> Recall {
     Recall {
         inode,
@@ -282,6 +292,7 @@ async fn handle_events(
     let mut recalls = Vec::new();
     let mut shares = Vec::new();
     let mut all = false;
+    note_rewrites(core, &events);
     for event in events {
         match event {
             Event::Roster(roster) => core.minions.learn(roster),

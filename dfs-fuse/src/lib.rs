@@ -22,6 +22,7 @@ mod listing;
 mod metrics;
 pub mod mount;
 mod past;
+mod read_ahead;
 mod reading;
 mod record;
 mod removers;

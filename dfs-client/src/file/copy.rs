@@ -72,7 +72,7 @@ impl File {
     }
 
     /// Clones extents at the master, syncing blocks first where required (D3). The sync runs
-    /// outside the lane, so that it does not block writers.
+    /// outside the turn, so that it does not block writers.
     async fn clone_part(self: &Arc<Self>, source: &Arc<File>, part: Part) -> Result<u64, Error> {
         let until = Instant::now() + SYNC_WAIT;
         let session = self.session();
@@ -85,16 +85,16 @@ impl File {
             kill_privileges: part.kill_privileges,
         };
         loop {
-            let lane = self.in_order().await?;
-            let cloned = self.core.master.change(&session, change.clone()).await;
+            let turn = self.in_order().await?;
+            let changed = turn.change(change.clone()).await;
+            let cloned = changed.and_then(|(reply, _lane)| self.cloned(reply));
+            drop(turn);
             match cloned {
-                Ok(reply) => return self.cloned(reply),
                 Err(Error::Refused(FsError::SyncFirst(blocks))) if Instant::now() < until => {
-                    drop(lane);
                     let own = &self.core.blocks;
                     own.sync_first(&session, blocks, OTHERS_SYNC).await?;
                 }
-                Err(error) => return Err(error),
+                cloned => return cloned,
             }
         }
     }

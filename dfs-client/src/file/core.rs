@@ -1,7 +1,7 @@
 //! State shared by all files of a client: connections, caches and the dirty-byte budget.
 
 use crate::{
-    cache::{Attrs, Demands, Listings, NegativeCache, Scans, Surveys},
+    cache::{Attrs, Demands, Listings, NegativeCache, Rewrites, Scans, Surveys},
     cache_holder::CacheHolder,
     error::Error,
     link::{Master, Minions, Wait, Waits, ask},
@@ -49,6 +49,7 @@ pub(crate) struct Core {
     pub(crate) attrs: Attrs,
     pub(crate) negative_cache: NegativeCache,
     pub(crate) listings: Listings,
+    pub(crate) rewrites: Mutex<Rewrites>,
     pub(crate) scans: Mutex<Scans>,
     pub(crate) surveys: Mutex<Surveys>,
     /// Held shared by cache grants and exclusively by recalls. Granted data thus reaches the cache
@@ -127,6 +128,7 @@ impl Core {
             ),
             negative_cache: NegativeCache::new(master.lease.clone()),
             listings: Listings::new(master.lease.clone()),
+            rewrites: Mutex::default(),
             scans: Mutex::default(),
             surveys: Mutex::default(),
             gate: RwLock::default(),

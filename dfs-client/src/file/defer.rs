@@ -34,6 +34,7 @@ impl File {
     }
 
     fn defer_commit(&self, draft: &mut Draft<'_>, sync: bool) -> Option<()> {
+        let _turn = self.changing.try_lock().ok()?;
         let _lane = self.lane.try_lock().ok()?;
         let file = draft.leased(self.inode).filter(|file| file.xattrs == 0)?;
         // The truncation has destroyed the old content, so the new one must not be lost after its close.

@@ -1,7 +1,7 @@
 //! An open file: its cached content and its uncommitted writes.
 //!
 //! All handles of an inode share one [`File`]. Reads layer dirty data over in-flight data over
-//! committed data. A mutex, the *lane*, serialises all changes to the inode in request order (D7).
+//! committed data. A mutex, the *lane*, serialises the commits. Other changes follow the earlier ones (D7).
 //!
 //! On the write path, each module calls only later ones: `sync`, `flush`, `commit`, `send`, `state`.
 

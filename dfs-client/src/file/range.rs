@@ -21,7 +21,7 @@ impl File {
         mode: RangeMode,
         kill_privileges: bool,
     ) -> Result<(), Error> {
-        let _lane = self.in_order().await?;
+        let turn = self.in_order().await?;
         let was_leased = self.is_leased();
         let mut rest = range;
         loop {
@@ -31,7 +31,7 @@ impl File {
                 mode,
                 kill_privileges,
             };
-            let reply = self.core.master.change(&self.session(), change).await?;
+            let (reply, _lane) = turn.change(change).await?;
             let Reply { source, answer, .. } = reply;
             let Changed::Ranged { attr, until } = answer else {
                 return Err(Error::Unfitting("to Fallocate".to_owned()));

@@ -18,37 +18,52 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// Blocks writes during a truncation. An append at the old end would land far beyond the new one.
-struct Truncating<'a>(&'a File);
+/// The turn of a change other than a commit. It blocks writes, because an append at the old end would
+/// land far beyond a new one.
+pub(super) struct Turn<'a> {
+    file: &'a File,
+    _alone: MutexGuard<'a, ()>,
+}
 
-impl Truncating<'_> {
-    fn of(file: &File) -> Truncating<'_> {
-        file.state.lock().lease.begin_truncate();
-        Truncating(file)
+impl Turn<'_> {
+    /// Makes the change, and returns the lane for applying its reply.
+    ///
+    /// The lane is free meanwhile. The change may wait for another client, whose own change waits for
+    /// the commit of this client's mapped pages (L3).
+    pub(super) async fn change(
+        &self,
+        change: Change,
+    ) -> Result<(Reply<Changed>, MutexGuard<'_, ()>), Error> {
+        let file = self.file;
+        let reply = file.core.master.change(&file.session(), change).await?;
+        Ok((reply, file.lane.lock().await))
     }
 }
 
-impl Drop for Truncating<'_> {
+impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let Truncating(file) = self;
-        file.state.lock().lease.end_truncate();
-        file.progress.notify_waiters();
+        self.file.state.lock().lease.end_change();
+        self.file.progress.notify_waiters();
     }
 }
 
 impl File {
-    /// Acquires the lane after committing all earlier writes, including batches that other threads
-    /// flushed meanwhile. Fails by the caller's deadline, because a late change would affect newer
-    /// data.
-    pub(super) async fn in_order(self: &Arc<Self>) -> Result<MutexGuard<'_, ()>, Error> {
+    /// Takes the turn and commits all earlier writes, including batches that other threads flushed
+    /// meanwhile. Fails by the caller's deadline, because a late change would affect newer data.
+    pub(super) async fn in_order(self: &Arc<Self>) -> Result<Turn<'_>, Error> {
         let until = Instant::now() + self.core.settings.operation_timeout.mul_f32(0.95);
         let before = async {
+            let _alone = self.changing.lock().await;
+            self.state.lock().lease.begin_change();
+            let turn = Turn { file: self, _alone };
             self.settled().await?;
-            ignore_quota_error(self.flush().await)?;
-            let lane = self.lane.lock().await;
+            let flushed = self.flush().await;
+            self.state.lock().is_claimed &= flushed.is_err();
+            ignore_quota_error(flushed)?;
+            let _lane = self.lane.lock().await;
             ignore_quota_error(self.commit_held(false).await.map(drop))?;
             self.check_lost()?;
-            Ok(lane)
+            Ok(turn)
         };
         let before = timeout_at(until, before).await;
         before.unwrap_or_else(|_| Err(self.gave_up("the commit of earlier writes")))
@@ -56,13 +71,13 @@ impl File {
 
     /// Sets attributes, size included.
     pub(crate) async fn setattr(self: &Arc<Self>, set: SetAttr) -> Result<Attr, Error> {
-        let _lane = self.in_order().await?;
+        let turn = self.in_order().await?;
         let resized = set.size;
         let change = Change::SetAttr {
             inode: self.inode,
             set,
         };
-        let reply = self.core.master.change(&self.session(), change).await?;
+        let (reply, _lane) = turn.change(change).await?;
         let Reply { source, answer, .. } = reply;
         let Changed::Attr(attr) = answer else {
             return Err(Error::Unfitting("to SetAttr".to_owned()));
@@ -80,14 +95,13 @@ impl File {
         self: &Arc<Self>,
         kill_privileges: bool,
     ) -> Result<(View, Source), Error> {
-        let _no_writes = Truncating::of(self);
-        let _lane = self.in_order().await?;
+        let turn = self.in_order().await?;
         let change = Change::Open {
             inode: self.inode,
             truncate: true,
             kill_privileges,
         };
-        let reply = self.core.master.change(&self.session(), change).await?;
+        let (reply, _lane) = turn.change(change).await?;
         let Changed::Opened(view) = reply.answer else {
             return Err(Error::Unfitting("to Open".to_owned()));
         };

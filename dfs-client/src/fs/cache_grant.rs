@@ -68,6 +68,11 @@ impl Dfs {
             .is_some_and(|file| file.is_open_and_changing())
     }
 
+    /// Whether another client is likely to truncate this file soon.
+    pub fn may_shrink(&self, file: &Attr) -> bool {
+        self.core.rewrites.lock().may_shrink(file, self.now())
+    }
+
     /// Fetches an access-control list that the inode's attributes announce. Returns `None` if it
     /// has been removed since.
     pub async fn acl(&self, inode: InodeId, kind: AclKind) -> Result<Option<FoundAcl>, Error> {

@@ -92,10 +92,7 @@ impl Adapter {
             };
             return self.attributes_later(asked, reply, work);
         }
-        if set.size.is_some() {
-            // A truncation holds the inode lock.
-            self.invalidator.no_write_in_flight(asked.inode);
-        }
+        let withheld = set.size.map(|_| self.invalidator.resizes(asked.inode));
         // A handle of an expired session must not truncate newer data.
         let cut = handle.filter(|_| set.size.is_some());
         let cut = cut.and_then(|handle| self.files.get(handle));
@@ -128,7 +125,11 @@ impl Adapter {
             }
             changed
         };
-        self.attributes_later(asked, reply, work);
+        let replier = self.replier.clone();
+        self.answers.later(asked, reply, work, move |reply, attr| {
+            drop(withheld);
+            replier.attributes(reply, attr);
+        });
     }
 }
 

@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     attr, caller,
-    forget::{Asks, BufferedWrite, Invalidator},
+    forget::{Asks, BufferedWrite, Invalidator, TrackedRequest},
     metrics::Verb,
-    retries,
+    read_ahead, retries,
 };
 use bytes::Bytes;
 use dfs_client::{Error, OpenFile, OpenHow, Opened, Seek, Waiting};
@@ -158,6 +158,7 @@ impl Adapter {
         let (dfs, files) = (self.dfs.clone(), self.files.clone());
         let invalidator = self.invalidator.clone();
         let outsider = how.kill_privileges.then(|| self.outsider(request, inode));
+        let may_bypass = !writes && !runs && self.drops_pages;
         let work = async move {
             if !reads_only {
                 dfs.check_writable(asked.inode).await?;
@@ -165,13 +166,19 @@ impl Adapter {
             clear_set_group(outsider.flatten()).await?;
             let opened = dfs.open(asked.inode, how).await?;
             let keeps = revalidate_on_open(&invalidator, &opened).await;
-            Ok((opened, keeps))
+            // A direct read uses neither pages nor the kernel's size, so it cannot meet padding.
+            let bypasses = may_bypass && dfs.may_shrink(&opened.attr);
+            Ok((opened, keeps, bypasses))
         };
-        self.answers
-            .later(asked, reply, work, move |reply, (opened, keeps)| {
+        self.answers.later(
+            asked,
+            reply,
+            work,
+            move |reply, (opened, keeps, bypasses)| {
                 let mut flags = FopenFlags::empty();
                 flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
-                let direct = bypasses_page_cache(how_opened);
+                flags.set(FopenFlags::FOPEN_DIRECT_IO, bypasses);
+                let direct = bypasses || bypasses_page_cache(how_opened);
                 flags |= direct_flags(how_opened);
                 // A read-only handle needs no FLUSH, unless its close may have to release locks.
                 let may_be_locked = opened.file.may_be_locked();
@@ -192,7 +199,8 @@ impl Adapter {
                 };
                 record_appends(&held.file, how_opened);
                 reply.opened(files.hold(held), flags);
-            });
+            },
+        );
     }
 
     /// Creates and opens a file; without a name for O_TMPFILE.
@@ -273,7 +281,9 @@ impl Adapter {
         reply: ReplyData,
     ) {
         if self.past.holds(handle) {
-            return self.past.read_file(handle, offset, size, reply);
+            return self
+                .past
+                .read_file((handle, fills_pages), offset, size, reply);
         }
         let asked = asked(Verb::Read, inode);
         let Some(held) = self.files.get(handle) else {
@@ -288,6 +298,7 @@ impl Adapter {
             true => held.file.try_read_kept(offset, size),
             false => held.file.try_read(offset, size),
         };
+        let fill = fills_pages.then_some(size);
         match cached {
             Some(Ok(bytes)) => {
                 // Update atime before the reply, so that the next stat sees it.
@@ -295,14 +306,17 @@ impl Adapter {
                     self.dfs.accessed(asked.inode);
                 }
                 self.answers.metrics.data_hit(asked, bytes.len() as u64);
-                reply.data(&bytes);
+                send_data(reply, &bytes, fill, &looking);
             }
             Some(Err(error)) => self.answers.refuse(asked, reply, &error),
             None => {
                 let (dfs, metrics) = (self.dfs.clone(), self.answers.metrics.clone());
                 let work = async move {
                     match fills_pages {
-                        true => held.file.read_kept(offset, size).await,
+                        true => {
+                            read_ahead::unless_stalled(size, held.file.read_kept(offset, size))
+                                .await
+                        }
                         false => held.file.read(offset, size).await,
                     }
                 };
@@ -311,8 +325,7 @@ impl Adapter {
                         dfs.accessed(asked.inode);
                     }
                     metrics.read(asked, bytes.len() as u64);
-                    reply.data(&bytes);
-                    drop(looking);
+                    send_data(reply, &bytes, fill, &looking);
                 });
             }
         }
@@ -491,6 +504,15 @@ impl Adapter {
                 Some(at) => reply.offset(i64::try_from(at).unwrap_or(i64::MAX)),
                 None => reply.error(Errno::ENXIO),
             });
+    }
+}
+
+/// Answers a read. `fill` is its size if it fills pages.
+fn send_data(reply: ReplyData, bytes: &[u8], fill: Option<u32>, request: &TrackedRequest) {
+    let is_overtaken = || request.is_overtaken();
+    match fill.is_some_and(|size| read_ahead::exposes_padding(size, bytes.len(), is_overtaken)) {
+        true => reply.error(Errno::EINTR),
+        false => reply.data(bytes),
     }
 }
 

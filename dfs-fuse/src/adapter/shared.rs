@@ -41,8 +41,9 @@ pub(super) const REQUEST_BYTES: u32 = 1 << 20;
 /// The size of the kernel's default read-ahead.
 const READ_AHEAD_BYTES: usize = 128 << 10;
 
-/// Maximum number of background requests (read-ahead, writeback) in flight.
-pub(super) const BACKGROUND: u16 = 64;
+/// Maximum number of background requests (read-ahead, writeback) in flight. All files share them, so
+/// stalled ones must not reach it. The kernel lowers it for a user's mount (see `read_ahead`).
+pub(super) const BACKGROUND: u16 = u16::MAX;
 
 /// The block size that statfs reports.
 pub(super) const STATFS_BLOCK_BYTES: u32 = 4096;
@@ -85,7 +86,7 @@ pub(crate) struct Adapter {
     pub(crate) device: Option<Arc<fs::File>>,
     /// Which reads set access times.
     pub(super) counted: Counted,
-    /// Whether direct writes invalidate the page cache (since Linux 6.6).
+    /// Whether direct writes invalidate the page cache, and direct handles can be mapped (since Linux 6.6).
     pub(super) drops_pages: bool,
     /// The kernel reports when a truncation must clear set-user-id (since Linux 5.11).
     pub(super) reports_kills: bool,
@@ -293,9 +294,7 @@ pub(super) fn done(reply: ReplyEmpty, (): ()) {
 /// Invalidates stale kernel caches, so that a new holder sees the writes of the previous one.
 pub(super) async fn invalidate(inode: InodeId, invalidator: Invalidator, locked: Locked) {
     if !locked.keep_cache {
-        let invalidated = tokio::task::spawn_blocking(move || invalidator.pages_now(inode));
-        // The join fails only when the process exits.
-        let _ = invalidated.await;
+        invalidator.pages_now(inode).await;
     } else if locked.attrs_changed {
         invalidator.attributes(inode);
     }

@@ -7,10 +7,12 @@ use std::{
     fs,
     path::PathBuf,
     sync::{Arc, OnceLock},
+    thread,
     time::Duration,
 };
 use tokio::{
-    task::{JoinHandle, spawn_blocking},
+    sync::{Semaphore, oneshot},
+    task::spawn_blocking,
     time::{Instant, timeout},
 };
 
@@ -23,6 +25,10 @@ const POLL_MAX: Duration = Duration::from_millis(100);
 
 /// Where /proc shows no lock waits, a thread that is not running counts as blocked after this time.
 const UNSEEN_WAIT: Duration = Duration::from_secs(1);
+
+/// The share of the runtime's 512 blocking threads. Further calls get their own, because stalled reads
+/// may block any number of them.
+static POOLED: Semaphore = Semaphore::const_new(256);
 
 /// The folder in /proc of the thread that sends a notification, once it has begun.
 #[derive(Debug, Default)]
@@ -46,10 +52,10 @@ impl Sender {
     }
 }
 
-/// A notification on the blocking pool. It continues when this is dropped.
+/// A notification on another thread. It continues when this is dropped.
 pub(super) struct Call {
     sender: Arc<Sender>,
-    done: JoinHandle<()>,
+    done: oneshot::Receiver<()>,
     since: Instant,
 }
 
@@ -61,13 +67,22 @@ impl Call {
     ) -> Call {
         let sender = Arc::new(Sender::default());
         let own = sender.clone();
-        let done = spawn_blocking(move || {
+        let (ended, done) = oneshot::channel();
+        let run = move || {
             own.begin();
             notify();
             if Arc::strong_count(&own) == 1 {
                 late();
             }
-        });
+            let _ = ended.send(());
+        };
+        match POOLED.try_acquire() {
+            Ok(permit) => drop(spawn_blocking(move || {
+                run();
+                drop(permit);
+            })),
+            Err(_) => drop(thread::spawn(run)),
+        }
         Call {
             sender,
             done,
@@ -80,7 +95,7 @@ impl Call {
         let mut blocked = 0;
         while blocked < BLOCKED_POLLS {
             let poll = (self.since.elapsed() / 16).clamp(POLL_MIN, POLL_MAX);
-            // The join fails only when the process exits.
+            // The channel fails only when the process exits.
             if timeout(poll, &mut self.done).await.is_ok() {
                 return true;
             }

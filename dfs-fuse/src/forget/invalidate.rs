@@ -84,6 +84,8 @@ struct Shared {
     wake_names: Condvar,
     /// Directories locked by operations of this mount, with the number of operations.
     held: Mutex<HashMap<InodeId, u32>>,
+    /// The file of each truncation in progress.
+    resizing: Mutex<Vec<InodeId>>,
     recent: Mutex<Replied>,
     looks: RequestTracker,
     /// Held shared from the choice of a size until the kernel has it.
@@ -261,10 +263,12 @@ impl Invalidator {
         }
     }
 
-    /// Invalidates the pages and attributes of `inode` synchronously, waiting for reads in flight.
-    /// The caller must not be a request thread, and no such read may depend on it.
-    pub(crate) fn pages_now(&self, inode: InodeId) {
-        self.shared.notify_file(inode);
+    /// Invalidates the pages and attributes of `inode`, waiting for reads in flight. No such read may
+    /// depend on the caller.
+    pub(crate) async fn pages_now(&self, inode: InodeId) {
+        let shared = self.shared.clone();
+        let mut call = Call::start(move || shared.notify_file(inode), || {});
+        while !call.completes().await {}
     }
 
     /// Like [`Invalidator::pages_now`], but does not wait for a write that holds pages. Returns
@@ -337,6 +341,10 @@ impl CacheHolder for Invalidator {
             let is_blocked = !call.completes().await;
             is_blocked.then(|| (self.shared.looks.holds(inode, range), call))
         }))
+    }
+
+    fn withholds_pages(&self, inode: InodeId) -> bool {
+        self.shared.resizing.lock().contains(&inode)
     }
 
     fn forget_all(

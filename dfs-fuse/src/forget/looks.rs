@@ -127,6 +127,15 @@ pub(crate) struct TrackedRequest {
     receiver: Receiver,
 }
 
+impl TrackedRequest {
+    /// Whether an invalidation has followed the request. The kernel then takes no size from the reply.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        let looks = self.looks.table.lock();
+        let activity = looks.inodes.get(&self.inode);
+        activity.is_some_and(|activity| activity.invalidations != self.invalidations)
+    }
+}
+
 impl Drop for TrackedRequest {
     fn drop(&mut self) {
         if let Some(activity) = self.looks.table.lock().inodes.get_mut(&self.inode) {

@@ -11,6 +11,6 @@ mod replied;
 mod threads;
 
 pub(crate) use invalidate::Invalidator;
-pub(crate) use looks::{Asks, BufferedWrite};
+pub(crate) use looks::{Asks, BufferedWrite, TrackedRequest};
 pub(crate) use references::References;
 pub(crate) use threads::Proof;

@@ -4,7 +4,7 @@ use super::{
     state::{Held, Past, asked, request, unfitting},
     visitors::Visitor,
 };
-use crate::{answer::Refuse, metrics::Verb};
+use crate::{answer::Refuse, metrics::Verb, read_ahead};
 use dfs_client::{Error, PastFile, Seek};
 use dfs_proto::{
     service::{PastAnswer, PastQuery},
@@ -63,14 +63,20 @@ impl Past {
 
     pub(crate) fn read_file(
         self: &Arc<Self>,
-        handle: FileHandle,
+        (handle, fills_pages): (FileHandle, bool),
         offset: u64,
         size: u32,
         reply: ReplyData,
     ) {
         if let Some((held, reply)) = self.opened(handle, reply) {
             let (past, asked) = (self.clone(), asked(Verb::Read, &held.inode));
-            let work = async move { past.file(&held).await?.read(offset, size).await };
+            let work = async move {
+                let read = async { past.file(&held).await?.read(offset, size).await };
+                match fills_pages {
+                    true => read_ahead::unless_stalled(size, read).await,
+                    false => read.await,
+                }
+            };
             self.answers
                 .later(asked, reply, work, |reply, bytes| reply.data(&bytes));
         }

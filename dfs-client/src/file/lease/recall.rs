@@ -26,6 +26,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// queue, ahead of the request that holds the page.
 const YIELD_WAIT: Duration = Duration::from_secs(1);
 
+/// A recall passes the pages that a truncation withholds after this time. Most truncations wait for
+/// no such recall and end sooner, so that the pages are committed first.
+const WITHHELD_WAIT: Duration = Duration::from_millis(200);
+
 impl File {
     /// Blocks writes until [`File::give_up`], because another client wants to read or change the
     /// file. `bytes` means that the data may change. Returns whether the kernel has pages to
@@ -46,7 +50,14 @@ impl File {
     pub(crate) async fn give_up(self: &Arc<Self>, changes: bool, lease: Option<u64>) {
         self.give_up_locks().await;
         self.commit_all().await;
-        self.forget_bytes(|| {
+        let since = Instant::now();
+        // The truncation may be waiting for the recalling client, which has the same problem (L3).
+        let passes = || {
+            since.elapsed() >= WITHHELD_WAIT
+                && self.may_be_mapped()
+                && self.core.cache_holder.withholds_pages(self.inode)
+        };
+        self.forget_bytes(passes, || {
             let session = self.session();
             if self.state.lock().pages.note_stuck() {
                 tracing::warn!(inode = %self.inode, "the kernel does not release a page; the leases will lapse");
@@ -114,7 +125,7 @@ impl File {
     /// Has the kernel write back and drop the file's pages. Returns false if some may remain.
     pub(crate) async fn recall_pages(&self) -> bool {
         self.begin_recall(true);
-        let is_complete = self.forget_bytes(|| true).await;
+        let is_complete = self.forget_bytes(|| false, || true).await;
         if !is_complete {
             tracing::warn!(inode = %self.inode, "the kernel does not release a page; reads may be stale");
         }
@@ -123,7 +134,8 @@ impl File {
     }
 
     /// Returns whether the invalidation is complete. Polls `gives_up` while it makes no progress.
-    async fn forget_bytes(&self, gives_up: impl Fn() -> bool) -> bool {
+    /// If it `passes` a blocked range, the kernel completes that range later.
+    async fn forget_bytes(&self, passes: impl Fn() -> bool, gives_up: impl Fn() -> bool) -> bool {
         if !self.state.lock().pages.is_invalidating() {
             return true;
         }
@@ -139,6 +151,7 @@ impl File {
             while let Some(by_read) = blocked.next().await {
                 if self.state.lock().pages.skip_reads(self.core.now())
                     || !by_read && self.state.lock().pages.skip_waiting()
+                    || !by_read && passes()
                 {
                     break;
                 }

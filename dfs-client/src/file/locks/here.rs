@@ -50,7 +50,7 @@ impl File {
         }
         let state = self.state.lock();
         // Releasing the write lease hands the locks back to the master.
-        match state.errors.is_lost() || !state.may_write() || self.is_late(&state) {
+        match state.errors.is_lost() || !state.has_write_lease() || self.is_late(&state) {
             true => None,
             false => act(&mut self.locks.book.lock()),
         }
@@ -59,7 +59,7 @@ impl File {
     /// Accepts a delegation, which lasts while this client holds write lease `lease`.
     pub(super) fn keep_locks(&self, lease: u64) {
         let state = self.state.lock();
-        if state.may_write() && state.lease.granted() == lease && !state.errors.is_lost() {
+        if state.has_write_lease() && state.lease.granted() == lease && !state.errors.is_lost() {
             self.locks.book.lock().keep();
         }
     }

@@ -68,7 +68,9 @@ pub(crate) struct File {
     pub(crate) journal: FileJournal,
     pub(in crate::file) core: Arc<Core>,
     pub(in crate::file) state: Mutex<State>,
-    /// Serialises changes to the inode at the master.
+    /// Serialises the changes other than commits.
+    pub(in crate::file) changing: tokio::sync::Mutex<()>,
+    /// Serialises commits, and the replies to other changes.
     pub(in crate::file) lane: tokio::sync::Mutex<()>,
     /// Serialises fsyncs.
     pub(in crate::file) sync_lane: tokio::sync::Mutex<()>,
@@ -126,6 +128,7 @@ impl File {
             generation: core.attrs.reused.generation(state.committed.attr.inode),
             core,
             state: Mutex::new(state),
+            changing: tokio::sync::Mutex::new(()),
             lane: tokio::sync::Mutex::new(()),
             unnamed: AtomicBool::new(false),
             is_unused: AtomicBool::new(false),
@@ -452,6 +455,10 @@ impl State {
 
     /// Whether writes may be buffered.
     pub(in crate::file) fn may_write(&self) -> bool {
+        self.has_write_lease() && self.lease.takes_writes()
+    }
+
+    pub(in crate::file) fn has_write_lease(&self) -> bool {
         // The write lease ends with its session; other clients may have written since.
         self.lease.is_usable() && !self.session.ended.is_cancelled()
     }

@@ -31,19 +31,19 @@ pub(crate) struct WriteLease {
     pending_writes: u32,
     /// The lease is being released, so writes wait.
     recalling: bool,
-    /// Truncating opens in progress.
-    truncating: u32,
+    /// A change other than a commit is in progress, so writes wait.
+    changing: bool,
 }
 
 impl WriteLease {
-    /// Whether the lease is held and writes are not blocked.
+    /// Whether the lease is held and not being released.
     pub(crate) fn is_usable(&self) -> bool {
-        self.held && self.takes_writes()
+        self.held && !self.recalling
     }
 
-    /// Whether no recall or truncation blocks writes.
+    /// Whether no recall or change blocks writes.
     pub(crate) fn takes_writes(&self) -> bool {
-        !self.recalling && self.truncating == 0
+        !self.recalling && !self.changing
     }
 
     /// Returns the number of the last granted lease.
@@ -76,12 +76,12 @@ impl WriteLease {
         self.recalling = false;
     }
 
-    pub(crate) fn begin_truncate(&mut self) {
-        self.truncating += 1;
+    pub(crate) fn begin_change(&mut self) {
+        self.changing = true;
     }
 
-    pub(crate) fn end_truncate(&mut self) {
-        self.truncating -= 1;
+    pub(crate) fn end_change(&mut self) {
+        self.changing = false;
     }
 
     pub(crate) fn begin_write(&mut self) {

@@ -9,7 +9,27 @@ use dfs_proto::id::InodeId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+/// Marks a truncation, during which the kernel writes back no page of the file (`fuse_set_nowrite`).
+pub(crate) struct Resizing(Invalidator, InodeId);
+
+impl Drop for Resizing {
+    fn drop(&mut self) {
+        let mut all = self.0.shared.resizing.lock();
+        if let Some(at) = all.iter().position(|inode| *inode == self.1) {
+            all.swap_remove(at);
+        }
+    }
+}
+
 impl Invalidator {
+    /// Registers a truncation until its reply.
+    pub(crate) fn resizes(&self, inode: InodeId) -> Resizing {
+        // A truncation holds the inode lock.
+        self.no_write_in_flight(inode);
+        self.shared.resizing.lock().push(inode);
+        Resizing(self.clone(), inode)
+    }
+
     /// Whether the kernel is known to have this size of a file.
     pub(crate) fn has_size(&self, inode: InodeId, size: u64) -> bool {
         size == 0 || self.shared.looks.with_size(inode, |known| *known == size)

@@ -6,8 +6,9 @@ use super::{
     tapped::Tapped,
     write,
 };
-use dfs_client::{CacheHolder, Dfs, OpenFile, Settings};
+use dfs_client::{CacheHolder, Dfs, OpenFile, OpenHow, Settings};
 use dfs_proto::{
+    attr::SetAttr,
     error::FsError,
     extent::FileRange,
     id::InodeId,
@@ -35,6 +36,7 @@ const SECOND: Duration = Duration::from_secs(1);
 struct Kernel {
     dirty: Mutex<Vec<(Arc<OpenFile>, u64)>>,
     is_locked: AtomicBool,
+    is_truncating: AtomicBool,
 }
 
 impl CacheHolder for Kernel {
@@ -47,6 +49,9 @@ impl CacheHolder for Kernel {
     }
 
     fn forget_bytes(&self, _: InodeId, _: FileRange) -> BoxFuture<'static, bool> {
+        if self.is_truncating.load(SeqCst) {
+            return pass(SECOND).map(|()| false).boxed();
+        }
         let page = self.dirty.lock().pop();
         let is_blocked = page.is_some() || self.is_locked.load(SeqCst);
         async move {
@@ -59,6 +64,10 @@ impl CacheHolder for Kernel {
             !is_blocked
         }
         .boxed()
+    }
+
+    fn withholds_pages(&self, _: InodeId) -> bool {
+        self.is_truncating.load(SeqCst)
     }
 
     fn forget_all(&self, _: Vec<InodeId>, _: Vec<(InodeId, Vec<Name>)>) -> BoxFuture<'static, ()> {
@@ -86,6 +95,95 @@ async fn connect(cluster: &Tapped, operation_timeout: Duration) -> (Dfs, Arc<Ker
     let kernel = Arc::new(Kernel::default());
     let dfs = Dfs::connect_for(settings, cluster.cluster.clock.clone(), kernel.clone());
     (dfs.await.unwrap(), kernel)
+}
+
+fn resize(size: u64) -> SetAttr {
+    SetAttr {
+        size: Some(size),
+        ..SetAttr::default()
+    }
+}
+
+/// Makes a call while the page at `at` is dirty, and then writes back that page.
+async fn call_beside_page(
+    (dfs, kernel): &(Dfs, Arc<Kernel>),
+    file: &Arc<OpenFile>,
+    call: &str,
+    at: u64,
+) {
+    file.record_writes();
+    kernel.dirty.lock().push((file.clone(), at));
+    kernel.is_truncating.store(call == "resize", SeqCst);
+    let range = FileRange::of(40_000, 40_000);
+    let how = OpenHow {
+        truncate: true,
+        ..OpenHow::default()
+    };
+    let chmod = SetAttr {
+        mode: Some(0o600),
+        ..SetAttr::default()
+    };
+    let outcome = match call {
+        "resize" => file.setattr(resize(100_000)).await.map(drop),
+        "chmod" => file.setattr(chmod).await.map(drop),
+        "allocate" => file.allocate(range, false, false).await,
+        "punch" => file.punch(range, false, false).await,
+        "copy" => file
+            .copy_from(file, (20_000, 30_000, 5000), false)
+            .await
+            .map(drop),
+        "empty" => dfs.open(file.inode(), how).await.map(drop),
+        _ => file.write(Some(50_000), b"new", false).await.map(drop),
+    };
+    outcome.expect(call);
+    kernel.is_truncating.store(false, SeqCst);
+    kernel.forget_bytes(file.inode(), range).await;
+}
+
+#[tokio::test]
+async fn no_pair_of_changes_beside_dirty_mappings_deadlocks() {
+    const CALLS: [&str; 7] = [
+        "resize", "chmod", "allocate", "punch", "copy", "empty", "write",
+    ];
+    let cluster = Tapped::simulated().await;
+    let (ours, theirs) = (
+        connect(&cluster, 60 * SECOND).await,
+        connect(&cluster, 60 * SECOND).await,
+    );
+    for calls in CALLS
+        .into_iter()
+        .flat_map(|one| CALLS.map(|other| [one, other]))
+    {
+        let file = create(&ours.0, &calls.join("-")).await;
+        write(&file, 0, &vec![7; 65_536]).await;
+        file.fsync().await.unwrap();
+        let (other, began) = (open(&theirs.0, file.inode()).await, Instant::now());
+        tokio::join!(
+            call_beside_page(&ours, &file, calls[0], 0),
+            call_beside_page(&theirs, &other, calls[1], 4096),
+        );
+        assert!(began.elapsed() < 8 * SECOND, "{calls:?}");
+        file.fsync().await.unwrap();
+        other.fsync().await.unwrap();
+        assert!(
+            calls.contains(&"empty") || read(&file, 0, 8192).await == [1; 8192],
+            "{calls:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn only_a_recent_rewrite_by_another_client_costs_the_page_cache() {
+    let cluster = Tapped::simulated().await;
+    let (ours, theirs) = (cluster.client().await, cluster.client().await);
+    let file = create(&ours, "file").await;
+    let _other = open(&theirs, file.inode()).await;
+    write(&file, 0, b"grows").await;
+    assert!(!theirs.may_shrink(&file.attr()));
+    let attr = file.setattr(resize(1)).await.unwrap();
+    assert!(theirs.may_shrink(&attr) && !ours.may_shrink(&attr));
+    pass(11 * SECOND).await;
+    assert!(!theirs.may_shrink(&attr));
 }
 
 #[tokio::test]
