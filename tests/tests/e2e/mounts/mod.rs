@@ -4,6 +4,7 @@ mod atimes;
 mod behind;
 mod bytes;
 mod calls;
+mod checker;
 mod coherence;
 mod colleagues;
 mod contention;

@@ -2,7 +2,6 @@
 
 mod append;
 mod mapping;
-mod random_ops;
 mod registers;
 mod replace;
 mod small;
