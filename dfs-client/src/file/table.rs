@@ -20,6 +20,7 @@ use crate::{
 };
 use dfs_host::task;
 use dfs_proto::{change::Change, extent::INLINE_BYTES_MAX, id::InodeId, view::View};
+use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use stages::{Limits, Need, Stages};
 use std::{
@@ -27,7 +28,7 @@ use std::{
     sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::timeout};
 
 /// Maximum inodes closed in one change.
 pub(crate) const CLOSE_MAX: usize = 1024;
@@ -37,6 +38,9 @@ pub(crate) const CLOSE_DELAY: Duration = Duration::from_millis(50);
 
 /// Interval between scans of the retained idle files.
 pub(crate) const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Maximum lease renewals in flight. The calls of programs queue behind them.
+const RENEWALS_MAX: usize = 128;
 
 const LIMITS: Limits = Limits {
     closed: CLOSE_MAX,
@@ -49,6 +53,8 @@ pub(crate) struct Table {
     files: Mutex<Stages<Arc<File>>>,
     /// Files that have lost their locks. Their handles outlive their entries in `files`.
     unlocked: Mutex<Vec<Weak<File>>>,
+    /// Held during a pass of lease renewals.
+    renewing: Arc<tokio::sync::Mutex<()>>,
     /// Signals the end of an open or a close.
     closed: Notify,
     /// Signals a released file.
@@ -163,13 +169,23 @@ impl Table {
             let in_use = !file.is_idle() && !file.is_between_sessions();
             in_use && core.attrs.is_aging(file.inode, now)
         };
-        for file in self.all().into_iter().filter(old) {
-            task::spawn_on(&core.runtime, async move {
+        let Ok(only_pass) = self.renewing.clone().try_lock_owned() else {
+            return;
+        };
+        let files = Vec::from_iter(self.all().into_iter().filter(old));
+        let pass = stream::iter(files).for_each_concurrent(RENEWALS_MAX, |file| async move {
+            let renewal = task::spawn(async move {
                 if let Err(error) = file.refresh().await {
                     tracing::debug!(inode = %file.inode, "lease renewal failed: {error}");
                 }
             });
-        }
+            // A renewal that waits continues without its slot.
+            let _ = timeout(IDLE_SCAN_INTERVAL, renewal).await;
+        });
+        task::spawn_on(&core.runtime, async move {
+            pass.await;
+            drop(only_pass);
+        });
     }
 
     /// Records the release of a file's last handle.

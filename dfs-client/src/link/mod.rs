@@ -4,6 +4,7 @@ mod activity;
 mod budget;
 mod flow;
 mod health;
+mod lanes;
 mod lease;
 mod master;
 mod minions;

@@ -3,6 +3,7 @@
 //! Callers wait if the span from the oldest outstanding ticket to the newest would outgrow the
 //! master's reply cache.
 
+use super::lanes::Lanes;
 use dfs_proto::{
     change::{OUTSTANDING_MAX, Ticket},
     id::SessionId,
@@ -51,6 +52,7 @@ pub(crate) struct Tickets {
     session: SessionId,
     outstanding: Mutex<Outstanding>,
     room: Notify,
+    pub(crate) lanes: Lanes,
 }
 
 impl Tickets {
@@ -63,6 +65,7 @@ impl Tickets {
             session,
             outstanding: Mutex::new(outstanding),
             room: Notify::new(),
+            lanes: Lanes::default(),
         }
     }
 

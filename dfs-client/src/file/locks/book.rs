@@ -87,6 +87,15 @@ pub(super) struct Book {
 }
 
 impl Book {
+    /// The process that took an owner's first lock, or 0.
+    pub(super) fn pid_of(&self, owner: u64) -> u32 {
+        let first = self
+            .owners
+            .get(&owner)
+            .and_then(|entry| entry.spans.first());
+        first.map_or(0, |span| span.pid)
+    }
+
     /// Whether an owner may hold locks.
     pub(super) fn has(&self, owner: u64) -> bool {
         self.owners.get(&owner).is_some_and(|entry| entry.holds)

@@ -247,7 +247,10 @@ impl File {
     fn unlock_soon(self: &Arc<Self>, owner: u64) {
         let file = self.clone();
         task::spawn_on(&self.core.runtime, async move {
-            while let Err(error) = file.send_unlock(owner, ALL).await {
+            let pid = file.locks.book.lock().pid_of(owner);
+            let _turn = file.session().tickets.lanes.enter(pid).await;
+            // The box keeps the waiting tasks small.
+            while let Err(error) = Box::pin(file.send_unlock(owner, ALL)).await {
                 let over = file.check_lost().is_err() || file.is_between_sessions();
                 if over || !matches!(error, Error::TimedOut { .. }) {
                     break;
