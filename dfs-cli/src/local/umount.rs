@@ -27,7 +27,7 @@ use std::{
 };
 use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 
-/// Timeout before falling back to a lazy detach, so that a frozen daemon cannot block.
+/// The wait for a plain detach if the daemon is frozen or dead, and for the last steps of its end.
 const DETACH_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// Interval between checks whether the daemon has exited.
@@ -105,13 +105,7 @@ async fn take_down(
     } else if args.lazy {
         detach(dir, true).await?;
     } else {
-        match timeout(DETACH_TIMEOUT, detach(dir, false)).await {
-            Ok(Ok(())) => {}
-            // Open files are useless without a daemon.
-            Ok(Err(Failure::Busy { .. })) if daemon.is_none() => detach(dir, true).await?,
-            Ok(Err(refused)) => return Err(refused),
-            Err(_) => detach(dir, true).await?,
-        }
+        detach_if_idle(mount, daemon).await?;
     }
     let Some(pid) = daemon else { return Ok(()) };
     if frozen(pid) || is_bound_elsewhere(mount) {
@@ -129,6 +123,25 @@ async fn take_down(
             waited: args.timeout,
         }),
     }
+}
+
+/// Detaches a mount that is not in use, however long that takes. Only a daemon that cannot answer
+/// justifies a lazy detach.
+async fn detach_if_idle(mount: &Mount, daemon: Option<u32>) -> Result<(), Failure> {
+    let is_gone = || mounts::all().is_ok_and(|all| !all.contains(mount));
+    let mut plain = std::pin::pin!(detach(&mount.point, false));
+    let outcome = loop {
+        match timeout(DETACH_TIMEOUT, &mut plain).await {
+            // Open files are useless without a daemon.
+            Ok(Err(Failure::Busy { .. })) if daemon.is_none() => {}
+            Ok(outcome) => break outcome,
+            Err(_) if is_gone() => break Ok(()),
+            Err(_) if daemon.is_none_or(frozen) => {}
+            Err(_) => continue,
+        }
+        break detach(&mount.point, true).await;
+    };
+    if is_gone() { Ok(()) } else { outcome }
 }
 
 /// Whether the daemon also serves another mount point (mount --bind).
