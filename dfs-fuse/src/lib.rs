@@ -21,6 +21,7 @@ mod hostile_tests;
 mod listing;
 mod metrics;
 pub mod mount;
+mod moves;
 mod past;
 mod read_ahead;
 mod reading;

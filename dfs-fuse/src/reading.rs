@@ -294,11 +294,17 @@ impl Reader {
         let known = attr.map_or_else(|| kind_only(entry.inode, entry.kind), attr::to_kernel);
         let both = kept.attr_for.min(kept.name_for);
         let both = self.invalidator.entries().timeout(both);
+        let directory = attr.filter(|attr| attr.kind == FileKind::Directory);
+        let both = directory.map_or(both, |attr| self.invalidator.places().timeout(attr, both));
         let generation = Generation(cache_grant.generation(entry.inode));
         let added = page.try_add(next, name, &known, (both, generation));
         if let Some(attr) = attr.filter(|_| added && P::ATTRS) {
             cache_grant.announce(attr.inode);
             self.references.add(attr, Some((parent, &entry.name)));
+            let place = (parent, entry.name.clone());
+            self.invalidator
+                .places()
+                .list(place, directory.map(|attr| attr.inode));
         }
         added
     }

@@ -8,9 +8,14 @@ use crate::{
     answer::Refuse,
     attr,
     forget::{Invalidator, References},
+    retries,
 };
 use dfs_client::{CacheGrant, Dfs, Kept};
-use dfs_proto::{attr::Attr, id::InodeId, name::Name};
+use dfs_proto::{
+    attr::{Attr, FileKind},
+    id::InodeId,
+    name::Name,
+};
 use fuser::{
     Errno, FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyEmpty, ReplyEntry,
     ReplyStatx, StatxAttr,
@@ -80,7 +85,24 @@ impl Replier {
         (parent, name): (InodeId, &Name),
         (kept, cache_grant): (&Kept, &CacheGrant<'_>),
     ) {
+        let directory = kept
+            .attr
+            .as_ref()
+            .filter(|attr| attr.kind == FileKind::Directory);
+        let (directory, thread) = (directory.map(|attr| attr.inode), retries::thread());
+        if directory.is_some_and(|found| {
+            self.invalidator
+                .places()
+                .has_lost_race(thread, parent, found)
+        }) {
+            // The entry would give ESTALE. Without it, the master decides on the rename.
+            return reply.error(Errno::ENOENT);
+        }
+        self.invalidator
+            .note_lookup(thread, (parent, name.clone()), directory);
+        let mut attr_for = kept.attr_for;
         if let Some(attr) = &kept.attr {
+            attr_for = self.timeout(attr, attr_for);
             self.references.add(attr, Some((parent, name)));
         }
         let named = kept.attr.as_ref().map(|attr| attr.inode);
@@ -98,7 +120,11 @@ impl Replier {
         };
         let name_for = self.invalidator.entries().timeout(name_for);
         let generation = Generation(named.map_or(0, |inode| cache_grant.announce(inode)));
-        reply.entry_with_ttls(&kept.attr_for, &name_for, &current, generation);
+        reply.entry_with_ttls(&attr_for, &name_for, &current, generation);
+    }
+
+    fn timeout(&self, attr: &Attr, left: Duration) -> Duration {
+        self.invalidator.places().timeout(attr, left)
     }
 
     /// Replies to a lookup by id.
@@ -107,6 +133,10 @@ impl Replier {
         let (current, left) = cache_grant.attr_or(answered);
         self.invalidator.note_reply([current.inode]);
         self.references.add(&current, None);
+        if current.kind == FileKind::Directory {
+            self.invalidator.places().add(current.inode, None, || true);
+        }
+        let left = self.timeout(&current, left);
         let (name_for, generation) = (
             Duration::ZERO,
             Generation(cache_grant.announce(current.inode)),
@@ -164,7 +194,7 @@ impl Replier {
             return reply.refuse(Errno::ESTALE);
         }
         let (current, left) = cache_grant.attr_or(answered);
-        reply.send(&current, left);
+        reply.send(&current, self.timeout(&current, left));
     }
 
     /// Replies with the attributes after a change.
@@ -172,7 +202,7 @@ impl Replier {
         let cache_grant = self.dfs.cache_grant();
         self.invalidator.note_reply([answered.inode]);
         let (current, left) = cache_grant.attr_or(answered);
-        reply.send(&current, left);
+        reply.send(&current, self.timeout(&current, left));
     }
 
     /// Answers a getattr from the cache. Returns the unused reply on a miss.
@@ -183,7 +213,7 @@ impl Replier {
             .filter(|_| !cache_grant.is_superseded(inode))
         {
             Some((current, left)) => {
-                reply.send(&current, left);
+                reply.send(&current, self.timeout(&current, left));
                 None
             }
             None => Some(reply),

@@ -244,7 +244,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "root",
                 ],
             ),
-            (2, &["read_ahead", "reading", "replier"]),
+            (2, &["read_ahead", "moves", "reading", "replier"]),
             (3, &["past"]),
             (4, &["adapter"]),
             (5, &["mount"]),

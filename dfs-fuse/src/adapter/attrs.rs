@@ -9,6 +9,7 @@ use crate::{
     forget::{Asks, Invalidator},
     metrics::Verb,
     replier::{AttrReply, Replier},
+    retries,
 };
 use dfs_client::{Dfs, Error};
 use dfs_proto::{
@@ -29,15 +30,25 @@ impl Adapter {
         // sendfile and splice never ask, and rely on the size from a stat.
         let for_size = for_size || self.dfs.is_open_and_changing(asked.inode);
         let is_news = |attr: Attr| !self.invalidator.has_size(asked.inode, attr.size);
-        if !for_size || !self.dfs.try_getattr(asked.inode).is_none_or(is_news) {
+        let step = self
+            .invalidator
+            .places()
+            .step(retries::thread(), asked.inode);
+        if !self.follower.is_due(asked.inode, &step)
+            && (!for_size || !self.dfs.try_getattr(asked.inode).is_none_or(is_news))
+        {
             match self.replier.try_attributes(reply, asked.inode) {
                 Some(unused) => reply = unused,
                 None => return self.answers.metrics.hit(asked),
             }
         }
         let (root, raising) = (self.root.clone(), for_size.then(|| self.replier.clone()));
+        let follower = self.follower.clone();
         let work = async move {
             let mut attr = root.getattr(asked.inode).await?;
+            if follower.is_due(asked.inode, &step) {
+                Box::pin(follower.prepare(asked.inode, step)).await;
+            }
             if let Some(Replier {
                 dfs, invalidator, ..
             }) = raising

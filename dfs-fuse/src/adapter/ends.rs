@@ -7,6 +7,7 @@ use fuser::{Errno, FileHandle, INodeNo, ReplyEmpty};
 
 impl Adapter {
     pub(super) fn forget_lookups(&self, inode: INodeNo, lookups: u64) {
+        self.invalidator.places().forget(InodeId(inode.0), lookups);
         match self.past.has(inode) {
             true => self.past.forget(inode, lookups),
             false => self.replier.references.forget(InodeId(inode.0), lookups),

@@ -234,8 +234,10 @@ impl Adapter {
         let record = dfs.record_rename(asked.inode, &name);
         let target = self.pinnable(to, &new_name);
         let references = replier.references.clone();
+        let renaming = (asked.inode != to).then(|| self.follower.renaming.clone());
+        let invalidator = self.invalidator.clone();
         let work = async move {
-            let _held = held;
+            let _held = (held, renaming);
             let pin = pin(&dfs, target.filter(|_| mode == RenameMode::Replace)).await?;
             dfs.rename(asked.inode, &name, to, &new_name, mode).await?;
             references.keep(pin);
@@ -245,6 +247,8 @@ impl Adapter {
             if let Some(target) = target.filter(|_| mode == RenameMode::Exchange) {
                 references.moved(target, (to, &new_name), (asked.inode, &name));
             }
+            let (from, exchanges) = ((asked.inode, name), mode == RenameMode::Exchange);
+            invalidator.places().rename(from, (to, new_name), exchanges);
             invalidate_listings();
             Ok(())
         };

@@ -10,6 +10,7 @@ use crate::{
     handoff::{Handoff, Turn},
     listing::OpenDirectory,
     metrics::Verb,
+    moves::Follower,
     past::{Past, View},
     reading::Reader,
     record::Terms,
@@ -79,6 +80,7 @@ pub(crate) struct Adapter {
     pub(super) files: Arc<Handles<HeldFile>>,
     pub(super) directories: Arc<Handles<OpenDirectory>>,
     pub(super) replier: Replier,
+    pub(crate) follower: Arc<Follower>,
     pub(crate) past: Arc<Past>,
     pub(super) removers: Arc<Removers>,
     pub(super) invalidator: Invalidator,
@@ -165,6 +167,7 @@ impl Adapter {
                 ..Terms::default()
             },
             terms_record: Recorded::default(),
+            follower: Follower::new(&dfs, &invalidator),
             past: Past::new(&dfs, &answers, view),
             dfs,
             directories: answers.directories.clone(),

@@ -9,6 +9,7 @@
 //! such a recent reply are therefore invalidated twice: at once, and after the task's next request or
 //! [`APPLY_DELAY`]. The kernel itself discards a getattr reply that an invalidation overtook (see `looks`).
 
+mod directories;
 mod holds;
 mod sizes;
 
@@ -17,6 +18,7 @@ use super::{
     drain::drain,
     kernel::{Entries, Kernel},
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
+    places::Places,
     replied::{APPLY_DELAY, Replied},
     threads::{Proof, Receiver},
 };
@@ -86,6 +88,8 @@ struct Shared {
     held: Mutex<HashMap<InodeId, u32>>,
     /// The file of each truncation in progress.
     resizing: Mutex<Vec<InodeId>>,
+    places: Mutex<Places>,
+    moving: tokio::sync::Notify,
     recent: Mutex<Replied>,
     looks: RequestTracker,
     /// Held shared from the choice of a size until the kernel has it.
@@ -296,6 +300,7 @@ impl Invalidator {
 
 impl CacheHolder for Invalidator {
     fn forget(&self, recalls: Vec<Recall>, places: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
+        recalls.iter().for_each(|recall| self.note_recall(recall));
         let shared = self.shared.clone();
         Box::pin(async move {
             let files = recalls.iter().filter(|recall| recall.content);

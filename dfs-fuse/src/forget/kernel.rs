@@ -9,7 +9,7 @@ use fuser::{INodeNo, InitFlags, Notifier};
 use std::{
     ffi::OsStr,
     fs::File,
-    io,
+    io::{self, Write},
     os::unix::ffi::OsStrExt,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
@@ -33,6 +33,14 @@ impl Kernel {
         message.extend([0, inode.0, size - 1].map(u64::to_ne_bytes).concat());
         message.extend([1_u32, 0].map(u32::to_ne_bytes).concat());
         let _ = dfs_host::disk::write_with_fault(&self.device, &message);
+    }
+
+    /// Whether the kernel has an inode. Invalidates its attributes; fuser would hide the ENOENT.
+    pub(super) fn has(&self, inode: InodeId) -> bool {
+        // `fuse_out_header`, then `fuse_notify_inval_inode_out` with a negative offset.
+        let mut message = [40_u32, 2].map(u32::to_ne_bytes).concat();
+        message.extend([0, inode.0, u64::MAX, 0].map(u64::to_ne_bytes).concat());
+        (&self.device).write_all(&message).is_ok()
     }
 
     /// Makes the kernel revalidate an entry before its next use. Blocks on the directory lock.

@@ -6,11 +6,13 @@ mod fills;
 mod invalidate;
 mod kernel;
 mod looks;
+mod places;
 mod references;
 mod replied;
 mod threads;
 
 pub(crate) use invalidate::Invalidator;
 pub(crate) use looks::{Asks, BufferedWrite, TrackedRequest};
+pub(crate) use places::{Place, Step};
 pub(crate) use references::References;
 pub(crate) use threads::Proof;

@@ -31,6 +31,7 @@ pub(super) const ROLE: &str = "DFS_MOUNT_ROLE";
 /// The values of [`ROLE`].
 pub(super) const SERVE: &str = "serve";
 pub(super) const NUDGE: &str = "nudge";
+pub(super) const VISIT: &str = "visit";
 pub(super) const SUPERVISE: &str = "supervise";
 
 const MESSAGE_BYTES_MAX: usize = 256 << 10;

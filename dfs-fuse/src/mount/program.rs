@@ -1,7 +1,7 @@
 //! The program `dfs-fuse`: runs as a mount's supervisor, or as the child that serves it.
 
 use super::{
-    channel::{Channel, ChildMessage, NUDGE, ROLE, SERVE, Start, Task},
+    channel::{Channel, ChildMessage, NUDGE, ROLE, SERVE, Start, Task, VISIT},
     error::MountError,
     notify, options,
     serve::{self, Process},
@@ -9,7 +9,7 @@ use super::{
     succeed::Heir,
     supervisor::{self, State, Supervisor},
 };
-use crate::settings::Settings;
+use crate::{moves, settings::Settings};
 use dfs_host::{
     clock::SystemClock,
     limits, logs, runtime,
@@ -29,6 +29,7 @@ pub fn main() -> ExitCode {
     let ended = match env::var_os(ROLE) {
         Some(role) if role == SERVE => channel().and_then(run_child),
         Some(role) if role == NUDGE => notify::nudge_all(),
+        Some(role) if role == VISIT => moves::visit_all(),
         Some(_) => channel()
             .and_then(|earlier| earlier.receive())
             .and_then(run_supervisor),

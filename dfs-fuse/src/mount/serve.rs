@@ -5,7 +5,7 @@
 
 use super::{
     activity,
-    channel::{Channel, ChildMessage, Order, Point, Resumption},
+    channel::{Channel, ChildMessage, Order, Point, ROLE, Resumption, VISIT},
     connection::Connection,
     device,
     error::MountError,
@@ -23,6 +23,7 @@ use crate::{
     forget::Invalidator,
     handles::Handles,
     handoff::Handoff,
+    moves::{Follower, Site},
     root::Root,
     settings::Settings,
 };
@@ -142,6 +143,8 @@ pub(super) struct Parts {
     pub(super) handoff: Arc<Handoff>,
     files: Arc<Handles<HeldFile>>,
     lock_attempts: Arc<RwLock<()>>,
+    /// Nothing moves in a mount of the past.
+    follower: Option<Arc<Follower>>,
     /// Background work that ends with the mount.
     pub(super) tasks: Vec<AbortOnDropHandle<()>>,
 }
@@ -181,6 +184,7 @@ impl Parts {
                 handoff,
                 files,
                 lock_attempts,
+                follower: (!options.is_past).then(|| adapter.follower.clone()),
                 tasks: vec![
                     AbortOnDropHandle::new(task::spawn(adapter.past.clone().run())),
                     AbortOnDropHandle::new(task::spawn(adapter.root.clone().follow())),
@@ -228,6 +232,13 @@ pub(super) async fn run(
         requests::record_progress(dfs.journal().clone(), answers.clone()),
     )));
     let notifying = notify::start(&process.settings, dfs, &point);
+    let site = Site {
+        dir: point.dir.clone(),
+        device: point.device.clone(),
+        role: (ROLE, VISIT),
+    };
+    let following = parts.follower.clone().map(|follower| follower.run(site));
+    let following = following.map(|work| AbortOnDropHandle::new(task::spawn(work)));
     tokio::task::yield_now().await;
     process.supervisor.say(&ChildMessage::Serving(resumption));
 
@@ -237,7 +248,7 @@ pub(super) async fn run(
         _ = process.shutdown.run_until_cancelled(obey(process, &parts, dir)) => None,
     };
     process.supervisor.say(&ChildMessage::Stopping);
-    drop(notifying);
+    drop((notifying, following));
     let outcome = if let Some(result) = unmounted {
         tracing::info!("{} was unmounted", dir.display());
         let panicked = |_| Err(io::Error::other("the session thread panicked"));

@@ -1,0 +1,11 @@
+//! Makes the kernel follow the directories that other mounts move.
+//!
+//! No notification moves an entry; only a lookup of the new name does. `follower` decides when one is
+//! due, `used` finds the directories that programs hold, and `visitor` makes the lookup.
+
+mod follower;
+mod used;
+mod visitor;
+
+pub(crate) use follower::Follower;
+pub(crate) use visitor::{Site, visit_all};
