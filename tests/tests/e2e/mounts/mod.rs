@@ -13,6 +13,7 @@ mod handoff;
 mod handover;
 mod killed;
 mod locks;
+mod moves;
 mod outages;
 mod quotas;
 mod sharing;
