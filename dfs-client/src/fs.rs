@@ -221,6 +221,7 @@ impl Dfs {
     }
 
     pub(crate) fn overlaid(&self, mut attr: Attr) -> Attr {
+        self.core.master.backlog.overlay(&mut attr);
         let is_file = attr.kind == FileKind::File;
         match is_file.then(|| self.table.get(attr.inode)).flatten() {
             Some(file) => file.overlay(&mut attr),
@@ -275,8 +276,14 @@ impl Dfs {
         {
             return Ok(attr);
         }
-        let answer = ask!(self.core.master, "attributes", getattr(inode)).await?;
-        Ok(self.learn(answer.answer, answer.source))
+        loop {
+            // The backlog may deliver changes that the reply lacks.
+            let was_late = self.core.master.backlog.affects(inode);
+            let answer = ask!(self.core.master, "attributes", getattr(inode)).await?;
+            if !was_late || self.core.master.backlog.affects(inode) {
+                return Ok(self.learn(answer.answer, answer.source));
+            }
+        }
     }
 
     /// Like [`Dfs::getattr`], for an inode that may be open. The master retains only regular files

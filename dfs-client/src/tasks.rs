@@ -17,6 +17,7 @@ use crate::{
         File, acquire,
         core::Core,
         progress::traffic,
+        starved,
         table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table, scan_interval},
     },
     link::Session,
@@ -443,9 +444,12 @@ async fn age(core: Arc<Core>, table: Arc<Table>) {
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let age = tokio::select! {
-            _ = tick.tick() => DIRTY_AGE,
-            () = core.pressed.notified() => Duration::ZERO,
-        };
+                    _ = tick.tick() => {
+        starved::park(&core, || table.all());
+        DIRTY_AGE
+        }
+                    () = core.pressed.notified() => Duration::ZERO,
+                };
         for inode in core.aged(age) {
             if let Some(file) = table.get(inode) {
                 file.aged();

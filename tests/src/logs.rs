@@ -30,6 +30,7 @@ pub const MINION_DOWN: &[&str] = &[
     "connection closed",
     "a replica cannot be read",
     "a check found a replica missing",
+    "deferred changes will be sent late",
     "cannot be flushed; retrying",
     "other mounts read stale data until",
     "moving on to another block",

@@ -118,7 +118,6 @@ impl Core {
             minions.clone(),
             runtime.clone(),
             settings.operation_timeout,
-            waits.clone(),
         );
         let core = Core {
             attrs: Attrs::new(

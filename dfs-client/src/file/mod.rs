@@ -25,6 +25,7 @@ mod range;
 mod seek;
 mod send;
 mod setattr;
+pub(crate) mod starved;
 mod state;
 mod sync;
 pub(crate) mod table;

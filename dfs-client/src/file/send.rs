@@ -1,13 +1,17 @@
-//! Replicates a file's batches to minions. Retries after a timeout, and drops the batch after a
-//! refusal. Never commits.
+//! Replicates a file's batches to minions. Retries after a timeout and while minions are missing, and
+//! drops the batch after another refusal. Never commits.
 
-use super::state::{File, Stage};
+use super::{
+    starved::Backoff,
+    state::{File, Stage},
+};
 use crate::{
     error::Error,
     write::{Owner, Sent},
 };
 use bytes::Bytes;
 use dfs_host::task;
+use dfs_proto::error::FsError;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
@@ -47,6 +51,7 @@ impl File {
     fn sending(self: &Arc<Self>, number: u64, sync: bool) -> JoinHandle<()> {
         let file = self.clone();
         task::spawn_on(&self.core.runtime, async move {
+            let mut backoff = Backoff::default();
             loop {
                 let error = match file.try_send(number, sync).await {
                     Ok(()) => break,
@@ -56,6 +61,11 @@ impl File {
                     || file.state.lock().buffer.batch(number).is_none()
                 {
                     break;
+                }
+                if let Error::Refused(FsError::TooFewMinions { .. }) = error {
+                    backoff.pause(&file.core, error.to_string()).await;
+                    file.review(number).await;
+                    continue;
                 }
                 if !matches!(error, Error::TimedOut { .. }) {
                     file.record_dropped(&mut file.state.lock().errors, &error);
@@ -69,6 +79,24 @@ impl File {
             file.ages();
             file.progress.notify_waiters();
         })
+    }
+
+    /// Drops a batch without minions if its file is removed and closed. Otherwise the first one renews the policy.
+    async fn review(&self, number: u64) {
+        let (is_gone, is_first) = {
+            let state = self.state.lock();
+            let mut batches = state.buffer.batches().iter();
+            let first = batches.find(|batch| matches!(batch.stage, Stage::Sending));
+            (
+                state.handles == 0 && state.committed.attr.links == 0,
+                first.is_some_and(|batch| batch.number == number),
+            )
+        };
+        if is_gone {
+            self.drop_batch(number);
+        } else if is_first {
+            self.renew_policy().await;
+        }
     }
 
     async fn try_send(&self, number: u64, sync: bool) -> Result<(), Error> {
@@ -134,6 +162,22 @@ impl File {
 
     /// Copies committed inline data to a block.
     pub(super) async fn send_inline(&self, bytes: Bytes) -> Result<Sent, Error> {
+        let until = Instant::now() + self.core.settings.operation_timeout;
+        let mut backoff = Backoff::default();
+        loop {
+            let why = match self.try_send_inline(bytes.clone()).await {
+                Err(Error::Refused(why @ FsError::TooFewMinions { .. })) => why.to_string(),
+                sent => return sent,
+            };
+            if Instant::now() >= until || self.is_late(&self.state.lock()) {
+                return Err(self.gave_up(&why));
+            }
+            backoff.pause(&self.core, why).await;
+            self.renew_policy().await;
+        }
+    }
+
+    async fn try_send_inline(&self, bytes: Bytes) -> Result<Sent, Error> {
         let session = self.session();
         let owner = Owner {
             inode: self.inode,

@@ -228,7 +228,7 @@ impl OpenFile {
     ) -> Option<Result<u64, Error>> {
         let len = u32::try_from(data.len()).ok()?;
         let may = self.file.may_write() && !self.file.is_between_sessions();
-        if !may || self.file.check_shortage().is_err() || !self.core.try_room(len) {
+        if !may || self.file.is_held_back(offset, len) || !self.core.try_room(len) {
             return None;
         }
         let Some(charge) = self.file.try_charge(len) else {
@@ -265,14 +265,19 @@ impl OpenFile {
             loop {
                 self.file.delivered().await?;
                 // A recall must flush these pages anyway, so only memory limits them.
-                let is_taken = self.core.try_room(len) || {
+                let is_starved = self.file.lacks_minions(Some(at), len);
+                let is_taken = !is_starved && self.core.try_room(len) || {
                     self.core.pressed.notify_one();
                     self.core.dirty.try_overdraw(len)
+                };
+                let room = async {
+                    self.file.admit(Some(at), len).await?;
+                    self.core.room(len).await
                 };
                 tokio::select! {
                     biased;
                     () = async {}, if is_taken => {}
-                    room = self.core.room(len) => room?,
+                    room = room => room?,
                     // No room returns before the collection, which needs all pages.
                     () = self.core.master.backlog.until(|backlog| backlog.is_interrupted()) => self.core.dirty.overdraw(len),
                 }

@@ -20,7 +20,10 @@ use dfs_proto::{
     name::Name,
     time::Timestamp,
 };
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 impl Dfs {
     /// [`Dfs::lookup`], if the cache can serve it.
@@ -75,13 +78,24 @@ impl Dfs {
             return answer;
         }
         let master = &self.core.master;
-        let mut asked = ask!(master, "a lookup", lookup(parent, name)).await;
-        if let Some(found) = asked.as_ref().ok().and_then(|reply| reply.answer.as_ref())
-            && master.backlog.affects(found.inode)
-        {
-            master.follow_backlog(&[found.inode]).await?;
-            asked = ask!(master, "a lookup", lookup(parent, name)).await;
-        }
+        let asked = loop {
+            let revision = master.backlog.revision();
+            let asked = ask!(master, "a lookup", lookup(parent, name)).await;
+            let Ok(Reply { answer, .. }) = &asked else {
+                break asked;
+            };
+            if master.backlog.affects(parent) {
+                master.follow_unless_shown(parent, Some(name)).await?;
+            }
+            if let Some(found) = answer
+                && master.backlog.affects(found.inode)
+            {
+                master.follow_unless_shown(found.inode, None).await?;
+            }
+            if revision == master.backlog.revision() {
+                break asked;
+            }
+        };
         let Reply { source, answer, .. } =
             asked.inspect_err(|_| self.core.attrs.forget_name(parent, name))?;
         let (now, named) = (self.now(), answer.as_ref().map(|attr| attr.inode));
@@ -257,7 +271,11 @@ impl Dfs {
                 .and_then(|inode| self.table.get(inode))
             && !self.defer_flush(file.inode).await?
         {
-            drop(file.flush().await);
+            tokio::select! {
+                biased;
+                () = file.until_starved(Duration::ZERO) => {}
+                _ = file.flush() => {}
+            }
         }
         let change = Change::removal(parent, name.clone(), false, remover);
         if let Some(database) = journals::database_of(name) {

@@ -1,7 +1,7 @@
 //! The successor's side of a handover or crash: continues the session in a journal.
 
 use super::{Dfs, reset};
-use crate::outbox::{Base, Places, Unsent, legacy};
+use crate::outbox::{Base, Places, Unlocked, Unsent, legacy};
 use crate::write::Dirty;
 use crate::{
     cache_holder::CacheHolder,
@@ -450,11 +450,13 @@ impl Successor {
     /// Leaves the unsent changes to the next mount, which will not have the locks.
     async fn save(&self, folder: Option<PathBuf>, inheritance: &Inheritance) {
         let Dfs { core, saver, .. } = &self.dfs;
-        core.master.backlog.collect(
-            core.master.backlog.round(),
-            Default::default(),
-            !inheritance.locks().is_empty(),
-        );
+        let backlog = &core.master.backlog;
+        if !inheritance.locks().is_empty() {
+            // The names of the locked files are unknown here, so any file may be their journal.
+            let (inodes, names) = (backlog.unsent().inodes(), Vec::new());
+            backlog.note_unlocked(backlog.round(), Unlocked { inodes, names });
+        }
+        backlog.collect(backlog.round(), Vec::new(), &Default::default());
         let has_folder = folder.is_some_and(|folder| saver.open(folder, None));
         if let Some(left) = saver.close().await {
             tracing::error!("{left}");

@@ -9,6 +9,7 @@ mod drain;
 mod group;
 mod notices;
 mod past;
+mod stalled;
 mod succession;
 
 pub(crate) use clock::MasterClock;

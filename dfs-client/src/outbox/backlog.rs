@@ -7,11 +7,13 @@ use super::{
     entry::{Entry, Places, Unsent},
     unlocked::Unlocked,
 };
-use crate::Program;
+use crate::error::Error;
 use dfs_host::journal::{Journal, Recorded};
-use dfs_proto::{change::Change, error::FsError};
 use dfs_proto::{
+    attr::Attr,
+    change::Change,
     id::{InodeId, SessionId},
+    name::Name,
     session::late::Place,
 };
 use parking_lot::Mutex;
@@ -30,6 +32,13 @@ const STALL: Duration = Duration::from_secs(3);
 /// The rounds whose lost locks are retained, for the calls that began before them.
 const UNLOCKED_MAX: usize = 64;
 
+/// The effect of a refused delivery on the calls that need it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Stall {
+    Waits,
+    Fails(Error),
+}
+
 #[derive(Debug, Default)]
 struct State {
     unsent: Unsent,
@@ -42,8 +51,7 @@ struct State {
     /// The session that was interrupted first since the last collection.
     origin: Option<SessionId>,
     stalls_at: Option<Instant>,
-    /// The lack of space for which calls pass the entries.
-    shortage: Option<FsError>,
+    stall: Option<Stall>,
 }
 
 /// Lock order: after the window and the files.
@@ -60,6 +68,10 @@ pub(crate) struct Backlog {
     /// The last round whose dirty data is collected.
     collected: AtomicU64,
     has_entries: AtomicBool,
+    /// Held while entries are on their way, and while a removal changes the inodes of their stamps.
+    pub(crate) sending: tokio::sync::Mutex<()>,
+    /// Whether writes pause, because stalled data is about to begin a round.
+    pub(crate) is_imminent: watch::Sender<bool>,
     /// Counts the changes of the state.
     revision: watch::Sender<u64>,
 }
@@ -181,14 +193,8 @@ impl Backlog {
         state.unsent.entries.iter().any(|entry| entry.step.is_void)
     }
 
-    /// Completes a round with the dirty data of the `open` files. If locks have ended with their
-    /// session, a `lost_lock` sets all changes aside.
-    pub(crate) fn collect(
-        &self,
-        round: u64,
-        (writes, open): (Vec<Entry>, BTreeSet<InodeId>),
-        lost_lock: bool,
-    ) {
+    /// Completes a round with the dirty data of the `open` files.
+    pub(crate) fn collect(&self, round: u64, writes: Vec<Entry>, open: &BTreeSet<InodeId>) {
         self.update(|state| {
             let (origin, adopted) = (state.origin.take(), std::mem::take(&mut state.adopted));
             self.append(
@@ -198,10 +204,9 @@ impl Backlog {
                     ..entry
                 }),
             );
-            self.void(state, |_, _| lost_lock);
             let all = self.unlocked.lock();
             for (_, unlocked) in all.iter().filter(|(at, _)| *at > self.collected()) {
-                let selected = unlocked.select(&state.unsent.entries, &open);
+                let selected = unlocked.select(&state.unsent.entries, open);
                 self.void(state, |at, _| selected[at]);
             }
             self.append(state, adopted);
@@ -223,7 +228,7 @@ impl Backlog {
     pub(crate) fn remove(&self, count: usize, set_aside: Option<SessionId>) {
         self.update(|state| {
             state.unsent.entries.drain(..count);
-            state.shortage.take_if(|_| state.unsent.entries.is_empty());
+            state.stall = None;
             state.records.0.drain(..count);
             self.void(state, |_, entry| Some(entry.origin) == set_aside);
             let left = state.unsent.inodes();
@@ -232,88 +237,77 @@ impl Backlog {
         });
     }
 
-    /// Lets calls about these inodes pass the entries, which the master refuses for now.
-    pub(crate) fn unblock(&self, inodes: impl IntoIterator<Item = InodeId>) {
-        self.update(|state| {
-            inodes
-                .into_iter()
-                .for_each(|inode| _ = state.affected.remove(&inode))
-        });
-    }
-
-    /// Records the lack of space that holds up the entries, or its end.
-    pub(crate) fn note_shortage(&self, shortage: Option<FsError>) {
-        self.state.lock().shortage = shortage;
-    }
-
-    /// Refuses a change of these inodes that would set aside entries which only wait for space. Removals
-    /// and truncations pass, because they make space, but not the clean-up of a program with such entries.
-    pub(crate) fn check_shortage(
-        &self,
-        change: &Change,
-        modified: &[InodeId],
-    ) -> Result<(), FsError> {
-        let state = self.state.lock();
-        let Some(shortage) = &state.shortage else {
-            return Ok(());
-        };
-        let (places, stamped) = (&state.unsent.places.0, state.unsent.inodes());
-        let is_place = |entry| {
-            places
-                .values()
-                .any(|place| (&place.parent, &place.name) == entry)
-        };
-        let mut writers = state
-            .unsent
-            .entries
-            .iter()
-            .filter_map(|entry| entry.program);
-        let is_of_writer = Program::current().is_some_and(|own| writers.any(|id| id == own.id));
-        let alters_place = match change {
-            Change::Unlink { parent, name }
-            | Change::Rmdir { parent, name }
-            | Change::Remove { parent, name, .. } => match is_of_writer {
-                true => is_place((parent, name)),
-                false => return Ok(()),
-            },
-            Change::SetAttr { set, .. } if set.size.is_some() => return Ok(()),
-            Change::Open { .. } => return Ok(()),
-            Change::SetAttr { inode, .. }
-            | Change::SetXattr { inode, .. }
-            | Change::RemoveXattr { inode, .. } => places.contains_key(inode),
-            Change::Rename {
-                parent,
-                name,
-                new_parent,
-                new_name,
-                ..
-            } => is_place((parent, name)) || is_place((new_parent, new_name)),
-            _ => false,
-        };
-        match alters_place || modified.iter().any(|inode| stamped.contains(inode)) {
-            true => Err(shortage.clone()),
-            false => Ok(()),
+    /// Records the outcome of a refused delivery.
+    pub(crate) fn note_stall(&self, stall: Stall) {
+        if self.state.lock().stall.as_ref() != Some(&stall) {
+            self.update(|state| state.stall = Some(stall));
         }
     }
 
-    /// Like [`Backlog::check_shortage`], for a write to this data version of a file. Returning space may
-    /// reach the write before the entries. A file that was truncated meanwhile can be refilled.
-    pub(crate) fn check_write(&self, inode: InodeId, version: u64) -> Result<(), FsError> {
+    /// The error of the calls that need the delivery, unless they wait for it.
+    pub(crate) fn refusal(&self) -> Option<Error> {
+        match &self.state.lock().stall {
+            Some(Stall::Fails(error)) => Some(error.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns that error once there is one, and the call `is_concerned`.
+    pub(crate) async fn until_refused(&self, is_concerned: impl Fn(&Backlog) -> bool) -> Error {
+        loop {
+            self.until(|backlog| backlog.refusal().is_some() && is_concerned(backlog))
+                .await;
+            if let Some(error) = self.refusal() {
+                return error;
+            }
+        }
+    }
+
+    /// Whether the delivery is stalled, and the inode or its entry `name` [is known](Unsent::shows) without it.
+    pub(crate) fn shows(&self, inode: InodeId, name: Option<&Name>) -> bool {
         let state = self.state.lock();
-        let mut stamps = state
-            .unsent
-            .entries
-            .iter()
-            .flat_map(|entry| &entry.step.found);
-        let would_conflict = |_: &FsError| {
-            let first = stamps.find(|stamp| stamp.inode == inode);
-            first.is_some_and(|stamp| stamp.version == Some(version))
-        };
-        state
-            .shortage
-            .clone()
-            .filter(would_conflict)
-            .map_or(Ok(()), Err)
+        state.stall.is_some() && !self.is_interrupted() && state.unsent.shows(inode, name)
+    }
+
+    /// See [`Unsent::overlay`].
+    pub(crate) fn overlay(&self, attr: &mut Attr) {
+        if self.affects(attr.inode) {
+            self.state.lock().unsent.overlay(attr);
+        }
+    }
+
+    /// See [`Unsent::may_lie_below`].
+    pub(crate) fn may_lie_below(&self, directory: InodeId) -> bool {
+        self.state.lock().unsent.may_lie_below(directory)
+    }
+
+    /// See [`Unsent::rebase`]. The caller holds [`Backlog::sending`].
+    pub(crate) fn rebase(&self, before: &Attr, after: &Attr) {
+        let state = &mut *self.state.lock();
+        for at in state.unsent.rebase(before, after) {
+            state.records.0[at] = state.unsent.entries[at].record(&self.journal);
+        }
+    }
+
+    /// Drops the changes of files that have neither a name nor a handle. The caller holds [`Backlog::sending`].
+    pub(crate) fn drop_removed(&self, is_open: impl Fn(&InodeId) -> bool) {
+        let mut gone = self.state.lock().unsent.removed();
+        gone.retain(|inode| !is_open(inode));
+        if gone.is_empty() {
+            return;
+        }
+        self.update(|state| {
+            let all = state
+                .unsent
+                .entries
+                .drain(..)
+                .zip(state.records.0.drain(..));
+            let left = all.filter(|(entry, _)| !gone.contains(&entry.step.subject));
+            (state.unsent.entries, state.records.0) = left.unzip();
+            state.affected.retain(|inode| !gone.contains(inode));
+            self.has_entries
+                .store(!state.unsent.entries.is_empty(), SeqCst);
+        });
     }
 
     /// Waits until a condition of the backlog holds.

@@ -10,11 +10,12 @@ mod leases;
 pub(crate) mod legacy;
 mod lost;
 mod queue;
+mod stalled;
 mod store;
 mod unlocked;
 mod window;
 
-pub(crate) use backlog::Backlog;
+pub(crate) use backlog::{Backlog, Stall};
 pub(crate) use entry::modified_by;
 pub(crate) use entry::{Base, Entry, Places, Unsent};
 pub(crate) use leases::{ACQUIRED_IDLE_MAX, Terms};

@@ -8,6 +8,7 @@ use dfs_host::disk::{self, Disk, RealDisk};
 use dfs_proto::{
     checksum::Crc32c,
     id::{FilesystemId, SessionId},
+    session::late::Stamp,
     time::Timestamp,
 };
 use std::{
@@ -77,7 +78,7 @@ pub(crate) struct Store {
     /// The files that this client owns, each with its lock. Those that it has read go with the next save.
     owned: BTreeMap<String, (Option<File>, bool)>,
     /// Identifies the entries in the own file.
-    saved: Vec<(SessionId, u64, Timestamp, bool)>,
+    saved: Vec<(SessionId, u64, Timestamp, bool, Vec<Stamp>)>,
     /// Later searches leave the files of other mount points alone, whose process may only have crashed.
     has_searched: bool,
 }
@@ -172,6 +173,7 @@ impl Store {
                 entry.step.number,
                 entry.step.deferred.time,
                 entry.step.is_void,
+                entry.step.found.clone(),
             )
         }));
         if !is_empty && saved != self.saved {

@@ -4,7 +4,7 @@ use super::entry::{Entry, modified_by};
 use dfs_proto::{change::Change, id::InodeId, name::Name};
 use std::collections::BTreeSet;
 
-/// The files whose locks another client has taken.
+/// The files whose locks another client has taken, or that have ended with their session.
 #[derive(Debug, Default)]
 pub(crate) struct Unlocked {
     /// The files, and their journals.
@@ -30,7 +30,7 @@ impl Unlocked {
 
     /// Selects the covered entries, and those that follow them. The writes to other `open` files are
     /// exempt, because no program can rely on their order.
-    pub(super) fn select(&self, entries: &[Entry], open: &BTreeSet<InodeId>) -> Vec<bool> {
+    pub(crate) fn select(&self, entries: &[Entry], open: &BTreeSet<InodeId>) -> Vec<bool> {
         let is_covered = |entry: &Entry| self.covers(&entry.step.deferred.change);
         let covered = entries.iter().filter(|entry| is_covered(entry));
         let since = covered.map(|entry| entry.step.since).min();

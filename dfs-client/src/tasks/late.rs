@@ -5,22 +5,20 @@ use crate::{
     error::Error,
     file::{core::Core, table::Table},
     link::{Session, Wait},
-    outbox::{Backlog, Entry, Places, Unsent},
+    outbox::{Backlog, Entry, Places, Stall, Unsent},
 };
 use dfs_proto::{
     attr::FileKind,
     change::{Change, Changed},
     error::FsError,
     id::InodeId,
-    name::Name,
-    service::MasterClient,
     session::late::{Late, OutboxChange, Place, STEPS_MAX, SetAside},
     wire::MESSAGE_BYTES_MAX,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// How long calls wait for changes that the cluster has no space for.
+/// How long calls wait for changes that the cluster has no space for. They fail with ENOSPC afterwards.
 const SPACE_WAIT: Duration = Duration::from_secs(30);
 /// The longest pause between attempts that the master refuses. Each one stores the content again.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -46,11 +44,9 @@ pub(super) fn cached_places(core: &Core) -> impl Fn(InodeId) -> Option<Place> {
 
 /// Records the places of unsent changes, before the cache learns of newer work.
 pub(crate) fn learn_places(core: &Core, table: &Table) {
-    let files = table.all().into_iter().filter(|file| !file.is_idle());
-    core.master.backlog.learn_places(
-        Vec::from_iter(files.map(|file| file.inode)),
-        cached_places(core),
-    );
+    core.master
+        .backlog
+        .learn_places(table.in_use(), cached_places(core));
 }
 
 /// Has the master fence each round, and retain the present content until its delivery. Never returns.
@@ -119,35 +115,39 @@ pub(super) async fn deliver(core: &Core, table: &Table, session: &Arc<Session>) 
             tracing::info!("late changes cannot be applied yet; retrying: {error}");
             Instant::now()
         });
-        let is_lasting = match &error {
-            Error::Refused(FsError::NoSpace(_)) => since.elapsed() >= SPACE_WAIT,
+        let stall = match &error {
             // The master seals the blocks of an earlier session.
-            Error::Refused(refusal) => !matches!(refusal, FsError::SyncFirst(_)),
-            _ => false,
+            Error::Refused(FsError::SyncFirst(_) | FsError::TooFewMinions { .. }) => Stall::Waits,
+            Error::Refused(FsError::NoSpace(_) | FsError::ReadOnly(_))
+                if since.elapsed() < SPACE_WAIT =>
+            {
+                Stall::Waits
+            }
+            Error::Refused(
+                FsError::NoSpace(_)
+                | FsError::ReadOnly(_)
+                | FsError::Denied(_)
+                | FsError::QuotaOfBytes { .. }
+                | FsError::QuotaOfInodes { .. },
+            ) => Stall::Fails(error.clone()),
+            // A program would take another refusal for a fact about its own call.
+            Error::Refused(why) => Stall::Fails(FsError::Unavailable(why.to_string()).into()),
+            _ => Stall::Waits,
         };
-        if is_lasting {
-            backlog.note_shortage(match &error {
-                Error::Refused(full @ FsError::NoSpace(_)) => Some(full.clone()),
-                _ => None,
-            });
+        let pause = match stall {
+            Stall::Waits => RETRY_INTERVAL,
+            Stall::Fails(_) => (since.elapsed() / 16).clamp(RETRY_INTERVAL, PAUSE_MAX),
+        };
+        if stall != Stall::Waits && backlog.refusal().is_none() {
+            let paths = backlog.unsent().describe();
+            tracing::error!("the changes of {paths} wait on this machine: {error}");
         }
-        let unsent = backlog.unsent();
-        if is_lasting
-            && !backlog.is_interrupted()
-            && unsent.inodes().iter().any(|inode| backlog.affects(*inode))
-        {
-            tracing::error!(
-                "the changes of {} wait on this machine: {error}",
-                unsent.describe()
-            );
-            fail(core, table, &unsent, &[]);
-            backlog.unblock(unsent.inodes());
-        }
+        backlog.note_stall(stall);
         let _row = core.waits.write(Wait::Master {
             what: "the delivery of late changes",
             why: Some(error.to_string()),
         });
-        sleep((since.elapsed() / 16).clamp(RETRY_INTERVAL, PAUSE_MAX)).await;
+        sleep(pause).await;
     }
 }
 
@@ -206,6 +206,9 @@ fn next_request(
 }
 
 async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Result<(), Error> {
+    let is_open = |inode: &InodeId| table.get(*inode).is_some_and(|file| !file.is_idle());
+    let sending = core.master.backlog.sending.lock().await;
+    core.master.backlog.drop_removed(is_open);
     let (master, next) = (&core.master, next_request(core.master.backlog.unsent()));
     let Some(origin) = next
         .entries
@@ -215,7 +218,6 @@ async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Res
     else {
         return Ok(());
     };
-    let is_open = |inode: &InodeId| table.get(*inode).is_some_and(|file| !file.is_idle());
     let request = |steps, synced| {
         let (places, open) = (
             Vec::from_iter(next.places.0.clone()),
@@ -234,11 +236,10 @@ async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Res
         async move { master.late(session, &late).await }
     };
     let (aside, _) = send((core, table), session, &next.entries, request).await?;
-    let (count, is_unblocked) = (
+    drop(sending);
+    let (count, shown) = (
         next.entries.len(),
-        next.inodes()
-            .iter()
-            .any(|inode| !master.backlog.affects(*inode)),
+        aside.as_ref().map(|_| next.inodes()).unwrap_or_default(),
     );
     let is_void = next.entries.iter().all(|entry| entry.step.is_void);
     match &aside {
@@ -249,13 +250,14 @@ async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Res
     master.lease.forget_all();
     core.listings.forget_all();
     core.forget_names().await;
-    if is_unblocked {
-        master.interrupt(session);
-    }
     let has_met_newer_work = aside.is_some() && !is_void;
     master
         .backlog
         .remove(count, has_met_newer_work.then_some(origin));
+    // The cache holder may have attributes that show changes which are set aside.
+    shown
+        .into_iter()
+        .for_each(|inode| core.cache_holder.forget_attributes(inode));
     if origin != session.id
         && master
             .backlog
@@ -278,25 +280,12 @@ async fn note_set_aside(core: &Core, table: &Table, mut sent: Unsent, aside: &Se
     );
     for (parent, name) in Vec::from_iter(sent.entries.iter().filter_map(|entry| entry.name())) {
         // A program that syncs the path finds another client's inode there.
+        let found = core.master.applied_entry(parent, name).await.ok().flatten();
         core.master
             .lost
-            .record_unapplied(named(core, parent, name).await, core.now());
+            .record_unapplied(found.map(|attr| attr.inode), core.now());
     }
     fail(core, table, &sent, &aside.folders);
-}
-
-async fn named(core: &Core, parent: InodeId, name: &Name) -> Option<InodeId> {
-    let lookup = |client: MasterClient, context, session| async move {
-        client.lookup(context, session, parent, name.clone()).await
-    };
-    Some(
-        core.master
-            .ask("a lookup", None, lookup)
-            .await
-            .ok()?
-            .answer?
-            .inode,
-    )
 }
 
 /// Reports changes that have not reached their place to their handles, directories and programs.

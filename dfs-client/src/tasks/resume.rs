@@ -99,21 +99,20 @@ pub(crate) fn collect(core: &Core, table: &Table, session: &Session, round: u64)
             (session.id, window.queue.skip(core.master.lease.abandoned()));
         core.master.lease.abandon(entry.step.number);
     }
-    let lost_lock = files
-        .iter()
-        .any(|file| file.is_between_sessions() && file.locks.are_relied_on());
+    let places = backlog.unsent().places;
+    backlog.note_unlocked(round, table.unlocked(&places, File::is_between_sessions));
     // In a session that continues, the table retains a lost file until it is closed.
     let is_new = |file: &File| file.check_lost().is_ok() || file.session().ended.is_cancelled();
     let mut unlocked = files;
     unlocked.retain(|file| file.has_lost_lock() && is_new(file));
     if !unlocked.is_empty() {
-        table.lose_journals(&backlog.unsent().places, &unlocked);
+        table.lose_journals(&places, &unlocked);
     }
     for file in unlocked {
         tracing::warn!(inode = %file.inode, "open file lost: another mount may have its lock");
         drop_file(table, &file);
     }
-    backlog.collect(round, (writes, open), lost_lock);
+    backlog.collect(round, writes, &open);
 }
 
 fn drop_file(table: &Table, file: &Arc<File>) {

@@ -109,19 +109,15 @@ impl Saver {
         }
         let mut unsent = self.unsent();
         if !unsent.entries.is_empty() {
-            unsent
-                .places
-                .learn(unsent.inodes(), cached_places(&self.core));
+            let open = self.table.in_use();
+            let inodes = &unsent.inodes() | &open;
+            unsent.places.learn(inodes, cached_places(&self.core));
             // The client that reads the file will not have these locks.
-            let has_locks = self
-                .table
-                .all()
-                .iter()
-                .any(|file| file.locks.are_relied_on());
-            unsent
-                .entries
-                .iter_mut()
-                .for_each(|entry| entry.step.is_void |= has_locks);
+            let unlocked = self.table.unlocked(&unsent.places, |_| true);
+            let selected = unlocked.select(&unsent.entries, &open);
+            for (entry, is_void) in unsent.entries.iter_mut().zip(selected) {
+                entry.step.is_void |= is_void;
+            }
         }
         searched.and(store.save(&unsent))
     }

@@ -11,13 +11,14 @@ use crate::{
 use bytes::Bytes;
 use dfs_host::task;
 use dfs_proto::{
+    block::Copies,
     change::{Change, CommitBytes},
     error::FsError,
     id::{BlockId, InodeId},
     session::late::Step,
 };
 use std::{sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// The pause after a failure to open a session or to reach the minions.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,9 +26,6 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CACHED_BYTES_MAX: usize = 256 << 10;
 /// Maximum sends of the content, while the master keeps refusing its blocks.
 const SENDS_MAX: u32 = 16;
-/// How long a batch tries to store its content before it may become late. This covers a failover
-/// to other minions, and disks that are full for a moment.
-pub(super) const STORE_WAIT: Duration = Duration::from_secs(5);
 
 /// The location of each file's content.
 pub(super) type Stored = Vec<(InodeId, Sent)>;
@@ -118,7 +116,13 @@ async fn store(
         .collect();
     let bytes: usize = segments.iter().map(|(.., bytes)| bytes.len()).sum();
     let rides = bytes as u64 <= RIDE_BYTES && entries.iter().any(|entry| entry.needs_sync);
-    let mut all = append(core, session, (owner, rides), &segments).await?;
+    let mut all = append(core, session, (owner, rides), &segments).await;
+    if let Err(Error::Refused(FsError::TooFewMinions { .. })) = all
+        && let Some(policy) = next_policy(core, entries, owner.policy).await
+    {
+        all = append(core, session, (Owner { policy, ..owner }, rides), &segments).await;
+    }
+    let mut all = all?;
     for (entry, step) in entries
         .iter()
         .zip(&mut steps)
@@ -147,14 +151,37 @@ async fn store(
     Ok((steps, stored))
 }
 
-/// Appends `segments`, and retries for as long as minions are missing. Cancel-safe.
+/// The policy that has replaced the `old` one of the entries, if none of their files retains that.
+async fn next_policy(
+    core: &Core,
+    entries: &[Entry],
+    old: Option<Copies>,
+) -> Option<Option<Copies>> {
+    let mut next = None;
+    for entry in entries {
+        if entry.segments.is_empty() || entry.policy != old {
+            continue;
+        }
+        // A new inode inherits the policy of its directory.
+        let inode = entries
+            .iter()
+            .rfold(entry.step.subject, |inode, made| match made.name() {
+                Some((parent, _)) if made.step.deferred.inode == Some(inode) => parent,
+                _ => inode,
+            });
+        let policy = core.master.applied_attr(inode).await.ok()?.policy;
+        next = Some((policy != old).then_some(policy)?);
+    }
+    next
+}
+
+/// Appends `segments`, and retries after a timeout. Cancel-safe.
 async fn append(
     core: &Core,
     session: &Arc<Session>,
     (owner, sync): (Owner, bool),
     segments: &[(InodeId, u64, Bytes)],
 ) -> Result<Sent, Error> {
-    let since = Instant::now();
     loop {
         let (blocks, session, segments) = (core.blocks.clone(), session.clone(), segments.to_vec());
         // A cancelled allocation would suspend the session's lease.
@@ -166,8 +193,6 @@ async fn append(
             Err(error @ Error::TimedOut { .. }) => {
                 tracing::warn!("closed files cannot be flushed; retrying: {error}");
             }
-            Err(Error::Refused(FsError::NoSpace(_) | FsError::ReadOnly(_)))
-                if since.elapsed() < STORE_WAIT => {}
             sent => return sent,
         }
         sleep(RETRY_INTERVAL).await;

@@ -3,12 +3,14 @@
 //! One batch is in flight at a time. If it is refused, or blocks other clients, the whole window
 //! moves to the backlog. The master thus keeps a prefix of the acknowledged changes (W3).
 
+use super::late;
 use super::send::{RETRY_INTERVAL, Stored, send};
-use super::{late, send::STORE_WAIT};
 use crate::{
+    error::Error,
     file::{
         core::Core,
         progress::Progress,
+        starved::{self, Backoff},
         table::{CLOSE_DELAY, CLOSE_MAX, Table, scan_interval},
     },
     link::{Reply, Session},
@@ -19,12 +21,15 @@ use dfs_proto::session::{
     batch::Deferred,
     late::{OutboxChange, Step},
 };
-use dfs_proto::{attr::Attr, change::Change, id::InodeId};
+use dfs_proto::{attr::Attr, change::Change, error::FsError, id::InodeId};
 use std::{sync::Arc, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Maximum time without progress for which a drain delays later recalls.
 const DRAIN_WAIT: Duration = Duration::from_secs(2);
+/// How long a batch tries to store its content before it may become late. This covers a failover
+/// to other minions, and disks that are full for a moment.
+const STORE_WAIT: Duration = Duration::from_secs(5);
 
 /// Serves the window of each session in turn.
 pub(crate) async fn run(core: &Core, table: &Table) {
@@ -44,19 +49,15 @@ pub(crate) async fn run(core: &Core, table: &Table) {
     }
 }
 
-/// Runs beside the answer to a recall, and interrupts a window that delays it without progress: after a
-/// lease term if the master finds no minions for it, and otherwise after a session term. Never returns.
+/// Runs beside the answer to a recall, and interrupts a window that delays it without progress for a
+/// session term. Never returns.
 pub(crate) async fn limit_recall(core: &Core, session: &Session) {
     let applied = || session.window.lock().queue.applied();
     let mut progress = Progress::new(core, applied());
     loop {
-        let limit = match core.blocks.is_starved() {
-            true => session.timing.lease,
-            false => session.timing.session,
-        };
         let since = session.window.lock().queue.since();
         let is_old = since.is_some_and(|at| at + STORE_WAIT <= core.now());
-        if progress.stalled_for(applied()) >= limit && is_old {
+        if progress.stalled_for(applied()) >= session.timing.session && is_old {
             tracing::warn!(
                 "deferred changes will be sent late: they cannot be stored, and other clients wait"
             );
@@ -124,7 +125,10 @@ async fn send_all(core: &Core, table: &Table, session: &Arc<Session>) {
             () = backlog.until(|backlog| backlog.round() > round) => {}
             Err(error) = send_round(core, table, (session, round)) => if backlog.round() == round {
                 tracing::warn!("deferred changes will be sent late: {error}");
-                core.master.interrupt(session);
+                match error {
+                    Error::Refused(FsError::TooFewMinions { .. }) => starved::interrupt(core, session).await,
+                    _ => core.master.interrupt(session),
+                }
             },
         }
     }
@@ -134,7 +138,7 @@ async fn send_round(
     core: &Core,
     table: &Table,
     (session, round): (&Arc<Session>, u64),
-) -> Result<(), crate::error::Error> {
+) -> Result<(), Error> {
     loop {
         let (batch, last) = session.window.next_batch(&*core.clock).await;
         let request = |steps: Vec<Step>, synced: Vec<_>| {
@@ -158,7 +162,23 @@ async fn send_round(
                     .collect(),
             )
         };
-        let (reply, stored) = send((core, table), session, &batch, request).await?;
+        let (since, mut backoff) = (Instant::now(), Backoff::default());
+        let (reply, stored) = loop {
+            let error = match send((core, table), session, &batch, request).await {
+                Ok(sent) => break sent,
+                Err(error) => error,
+            };
+            // All other changes of the client wait meanwhile.
+            let limit = match error {
+                Error::Refused(FsError::TooFewMinions { .. }) => session.timing.lease,
+                Error::Refused(FsError::NoSpace(_) | FsError::ReadOnly(_)) => STORE_WAIT,
+                _ => Duration::ZERO,
+            };
+            if since.elapsed() >= limit {
+                return Err(error);
+            }
+            backoff.pause(core, error.to_string()).await;
+        };
         let index = reply.source.index;
         settle(core, table, (&batch, last), reply, stored);
         session.window.note_applied(last, index);

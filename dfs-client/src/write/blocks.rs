@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    link::{Failure, Master, MinionFailure, Minions, Session, Wait, Waits},
+    link::{Failure, Master, MinionFailure, Minions, Session},
 };
 use dfs_host::task;
 use dfs_proto::{
@@ -20,13 +20,13 @@ use dfs_proto::{
     extent::{BLOCK_BYTES_MAX, Extent},
     id::{BlockId, InodeId, MinionId},
 };
-use futures::future::try_join_all;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -45,6 +45,9 @@ const ALLOCATE_AHEAD_AT: u32 = BLOCK_BYTES_MAX / 4 * 3;
 /// Maximum bytes in flight per stream. Further appends wait unsent, so that the minions' timeouts
 /// exclude that queueing.
 const WINDOW_BYTES: usize = 8 << 20;
+
+/// The time for which one refusal for lack of minions answers all flushes under its policy.
+const REFUSAL_TERM: Duration = Duration::from_millis(40);
 
 /// A flush destination with its current block, if any.
 #[derive(Debug)]
@@ -117,8 +120,6 @@ pub(crate) struct Blocks {
     pub(super) minions: Arc<Minions>,
     runtime: Handle,
     pub(super) timeout: Duration,
-    /// Current waits, for diagnostics.
-    waits: Waits,
     /// The shared destination of small flushes, per policy.
     shared: Mutex<HashMap<Option<Copies>, Arc<Share>>>,
     spares: Mutex<Vec<Arc<OpenBlock>>>,
@@ -127,8 +128,8 @@ pub(crate) struct Blocks {
     turn: AtomicU64,
     /// The last block whose failure is logged. Each of its appends meets that failure.
     logged: AtomicU64,
-    /// The master refused the last allocation for lack of minions or space.
-    is_starved: AtomicBool,
+    /// The policies whose last allocation has lacked minions, with the time and the refusal.
+    starved: Mutex<HashMap<Option<Copies>, (Instant, FsError)>>,
     /// The number of further appends that do not carry their sync, because one was slow.
     pub(super) separate_syncs: AtomicU32,
 }
@@ -139,7 +140,6 @@ impl Blocks {
         minions: Arc<Minions>,
         runtime: Handle,
         timeout: Duration,
-        waits: Waits,
     ) -> Arc<Blocks> {
         Arc::new_cyclic(|me| Blocks {
             me: me.clone(),
@@ -147,14 +147,13 @@ impl Blocks {
             minions,
             runtime,
             timeout,
-            waits,
             shared: Mutex::default(),
             spares: Mutex::default(),
             all: Mutex::default(),
             pieces: AtomicU64::new(1),
             turn: AtomicU64::new(0),
             logged: AtomicU64::new(0),
-            is_starved: AtomicBool::new(false),
+            starved: Mutex::default(),
             separate_syncs: AtomicU32::new(0),
         })
     }
@@ -173,13 +172,13 @@ impl Blocks {
         })
     }
 
-    /// Whether the master has no minions for a new block.
-    pub(crate) fn is_starved(&self) -> bool {
-        self.is_starved.load(Ordering::Relaxed)
+    /// The policies under which the master has too few minions for a new block.
+    pub(crate) fn starved(&self) -> Vec<Option<Copies>> {
+        self.starved.lock().keys().copied().collect()
     }
 
     /// Sends segments, and returns when every replica has them (on disk, if `sync`). The extents
-    /// follow the order of the segments.
+    /// follow the order of the segments. Does not wait for missing minions.
     pub(crate) async fn send(
         &self,
         share: &Share,
@@ -197,7 +196,9 @@ impl Blocks {
             places: Vec::new(),
             unsynced: BTreeMap::new(),
         };
-        for (block, acknowledged) in try_join_all(parts).await? {
+        // A cancelled append would leave a gap in its block.
+        for part in join_all(parts).await {
+            let (block, acknowledged) = part?;
             if !acknowledged.synced {
                 let ends = acknowledged.extents.iter().map(Extent::block_end);
                 let end = sent.unsynced.entry(block.id()).or_default();
@@ -228,7 +229,7 @@ impl Blocks {
         let mut avoid: Vec<MinionId> = Vec::new();
         let mut wait = Duration::ZERO;
         loop {
-            let room = self.room(share, session, (owner, load.bytes), &avoid, until);
+            let room = self.room(share, session, (owner, load.bytes), &avoid);
             let (block, reserved) = room.await?;
             self.minions.note_transfer(&self.runtime);
             let first = self.pieces.fetch_add(1024, Ordering::Relaxed);
@@ -236,6 +237,7 @@ impl Blocks {
             let began = Instant::now();
             let failure = match sent.await {
                 Ok(acknowledged) => {
+                    self.starved.lock().remove(&owner.policy);
                     if sync {
                         self.note_ride(began.elapsed());
                     }
@@ -288,7 +290,6 @@ impl Blocks {
         session: &Arc<Session>,
         (owner, bytes): (Owner, u32),
         avoid: &[MinionId],
-        until: Instant,
     ) -> Result<(Arc<OpenBlock>, Reserved), Error> {
         let mut avoid = avoid.to_vec();
         loop {
@@ -300,7 +301,7 @@ impl Blocks {
             if share.block.lock().is_none() {
                 let block = match self.spare(owner.policy) {
                     Some(spare) => spare,
-                    None => self.allocate(session, owner, &avoid, until).await?,
+                    None => self.allocate(session, owner, &avoid).await?,
                 };
                 // The roster may not list a minion yet, and every block on it would be closed at once.
                 let replicas = block.place.replicas.iter();
@@ -364,8 +365,7 @@ impl Blocks {
             return;
         };
         task::spawn_on(&self.runtime, async move {
-            let until = Instant::now();
-            match blocks.allocate(&session, owner, &[], until).await {
+            match blocks.allocate(&session, owner, &[]).await {
                 Ok(block) => blocks.spares.lock().push(block),
                 Err(error) => tracing::debug!("block preallocation failed: {error}"),
             }
@@ -377,56 +377,43 @@ impl Blocks {
         session: &Arc<Session>,
         owner: Owner,
         avoid: &[MinionId],
-        until: Instant,
     ) -> Result<Arc<OpenBlock>, Error> {
-        let (mut wait, mut row) = (Duration::from_millis(50), None);
-        loop {
-            let (doubted, head) = self.minions.avoided();
-            let mut avoid = [avoid, &doubted].concat();
-            avoid.sort_unstable();
-            avoid.dedup();
-            let near = self.minions.near(self.turn.fetch_add(1, Ordering::Relaxed));
-            let near = head.or(near).filter(|m| !avoid.contains(m));
-            let change = Change::Allocate {
-                inode: owner.inode,
-                policy: owner.policy,
-                avoid: avoid.clone(),
-                near,
-            };
-            let far = self.minions.far_for_chain(&self.runtime).await;
-            self.master.report_distances(far).await;
-            let placed = self.master.change(session, change).await;
-            let is_starved = matches!(placed, Err(Error::Refused(_)));
-            self.is_starved.store(is_starved, Ordering::Relaxed);
-            match placed {
-                Ok(logged) => {
-                    let Changed::Placed { place, copies } = logged.answer else {
-                        return Err(Error::Unfitting("to Allocate".to_owned()));
-                    };
-                    avoid.retain(|minion| self.minions.is_doubted(*minion));
-                    avoid.extend(self.minions.doubted());
-                    let known = (avoid, self.minions.sound());
-                    let wants = (owner.policy, copies);
-                    let block = OpenBlock::new(place, session.clone(), wants, known);
-                    self.all.lock().insert(block.id(), block.clone());
-                    return Ok(block);
-                }
-                // Minions may come back before the deadline.
-                Err(Error::Refused(why @ FsError::TooFewMinions { .. }))
-                    if Instant::now() + wait < until =>
-                {
-                    row.get_or_insert_with(|| self.waits.write(Wait::Replicas(why.to_string())));
-                    sleep(wait).await;
-                    wait = (wait * 2).min(Duration::from_secs(1));
-                }
-                // Minions may also return later. Report a timeout, so that the data is retained.
-                Err(Error::Refused(why @ FsError::TooFewMinions { .. })) => {
-                    let (waited_for, after) = (why.to_string(), self.timeout);
-                    return Err(Error::TimedOut { waited_for, after });
-                }
-                Err(error) => return Err(error),
-            }
+        if let Some((at, why)) = self.starved.lock().get(&owner.policy)
+            && at.elapsed() < REFUSAL_TERM
+        {
+            return Err(why.clone().into());
         }
+        let (doubted, head) = self.minions.avoided();
+        let mut avoid = [avoid, &doubted].concat();
+        avoid.sort_unstable();
+        avoid.dedup();
+        let near = self.minions.near(self.turn.fetch_add(1, Ordering::Relaxed));
+        let near = head.or(near).filter(|m| !avoid.contains(m));
+        let change = Change::Allocate {
+            inode: owner.inode,
+            policy: owner.policy,
+            avoid: avoid.clone(),
+            near,
+        };
+        let far = self.minions.far_for_chain(&self.runtime).await;
+        self.master.report_distances(far).await;
+        let placed = self.master.change(session, change).await;
+        match &placed {
+            Err(Error::Refused(why @ FsError::TooFewMinions { .. })) => self
+                .starved
+                .lock()
+                .insert(owner.policy, (Instant::now(), why.clone())),
+            _ => self.starved.lock().remove(&owner.policy),
+        };
+        let Changed::Placed { place, copies } = placed?.answer else {
+            return Err(Error::Unfitting("to Allocate".to_owned()));
+        };
+        avoid.retain(|minion| self.minions.is_doubted(*minion));
+        avoid.extend(self.minions.doubted());
+        let known = (avoid, self.minions.sound());
+        let block = OpenBlock::new(place, session.clone(), (owner.policy, copies), known);
+        self.all.lock().insert(block.id(), block.clone());
+        Ok(block)
     }
 
     pub(super) fn seal_if_closed(&self, block: &Arc<OpenBlock>) {

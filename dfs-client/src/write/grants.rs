@@ -125,6 +125,14 @@ impl Grants {
         known: Option<Account>,
         (inode, range): (InodeId, FileRange),
     ) -> Result<Result<Admission, FsError>, Error> {
+        // The wait for this file's earlier changes must not hold up the requests of other files.
+        if let Some(session) = master.live_session() {
+            match master.drain(&session, Some(inode)).await {
+                Err(Error::SessionLost) => {}
+                drained => drained?,
+            }
+        }
+        master.follow_backlog(&[inode]).await?;
         let _asking = self.asking.lock().await;
         let bytes = range.len();
         if let Some(account) = known {
@@ -204,9 +212,6 @@ impl Grants {
             };
             async move { client.grant_space(context, session, request).await }
         };
-        Ok(master
-            .ask("a space grant", write.map(|(inode, _)| inode), ask)
-            .await?
-            .answer)
+        Ok(master.ask("a space grant", None, ask).await?.answer)
     }
 }

@@ -2,10 +2,13 @@
 //!
 //! Other clients wait for a flush before they can read. The budget therefore starts small after each
 //! pause, and grows with the acknowledged bytes, up to the configured limit.
+//!
+//! Bytes that wait for missing minions use no link. They are *parked*: the budget grows by their size.
 
 use super::pieces::APPEND_BYTES_MAX;
+use dfs_proto::block::Copies;
 use parking_lot::Mutex;
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 use tokio::sync::{AcquireError, Semaphore};
 
 /// The first and smallest budget: one write of the largest size in flight, and one behind it.
@@ -28,6 +31,8 @@ pub(crate) struct Room {
 #[derive(Debug, Default)]
 struct Size {
     now: usize,
+    /// The parked bytes of each policy, which `now` includes.
+    parked: HashMap<Option<Copies>, usize>,
     /// Reserved bytes above a reduced budget. Releasing them frees nothing.
     owed: usize,
     /// The time at which the last reservation ended, unless there is a new one.
@@ -87,6 +92,30 @@ impl Room {
         fits
     }
 
+    /// Replaces the parked bytes.
+    pub(crate) fn park(&self, parked: HashMap<Option<Copies>, usize>) {
+        let mut size = self.size.lock();
+        let wanted = size.now - size.parked();
+        size.parked = parked;
+        let most = self.most.saturating_sub(size.parked()).max(LEAST_BYTES);
+        size.resize(&self.free, wanted.min(most));
+    }
+
+    /// Whether a policy has parked so much that its writers must wait.
+    pub(crate) fn is_parked_up(&self, policy: Option<Copies>) -> bool {
+        self.size
+            .lock()
+            .parked
+            .get(&policy)
+            .is_some_and(|bytes| *bytes >= LEAST_BYTES)
+    }
+
+    /// The reserved bytes that are not parked.
+    pub(crate) fn moving(&self) -> u64 {
+        let size = self.size.lock();
+        size.taken(&self.free).saturating_sub(size.parked()) as u64
+    }
+
     /// The reserved bytes.
     pub(crate) fn taken(&self) -> u64 {
         self.size.lock().taken(&self.free) as u64
@@ -99,7 +128,8 @@ impl Room {
         // The first append of a period was mostly sent before it.
         let recent = recent.saturating_sub(APPEND_BYTES_MAX);
         let wanted = recent.saturating_add(recent / 2);
-        size.resize(&self.free, wanted.clamp(LEAST_BYTES, self.most));
+        let most = self.most.saturating_sub(size.parked());
+        size.resize(&self.free, wanted.min(most).max(LEAST_BYTES));
         size.add(&self.free, usize::try_from(bytes).unwrap_or(usize::MAX));
         if size.taken(&self.free) == 0 {
             size.emptied.get_or_insert(now);
@@ -108,6 +138,10 @@ impl Room {
 }
 
 impl Size {
+    fn parked(&self) -> usize {
+        self.parked.values().sum()
+    }
+
     fn taken(&self, free: &Semaphore) -> usize {
         (self.now + self.owed).saturating_sub(free.available_permits())
     }
@@ -128,6 +162,7 @@ impl Size {
     }
 
     fn resize(&mut self, free: &Semaphore, wanted: usize) {
+        let wanted = wanted + self.parked();
         let before = std::mem::replace(&mut self.now, wanted);
         match before.checked_sub(wanted) {
             Some(less) => self.owed += less - free.forget_permits(less),

@@ -57,11 +57,11 @@ impl File {
         let len = u32::try_from(data.len()).expect("at most a few MiB");
         let until = Instant::now() + self.core.settings.operation_timeout;
         self.settled().await?;
-        self.check_shortage()?;
         let (mut charge, mut write_through) = (None, false);
         let mut errors = self.error_count();
         let mut may = self.may_write();
         loop {
+            self.admit(offset, len).await?;
             // Wait for room before claiming, so that each lease serves a write before its recall.
             self.core.room(len).await?;
             let mut claimed = None;
@@ -74,6 +74,11 @@ impl File {
             if Call::is_withdrawn() {
                 self.core.give_back(u64::from(len));
                 return Err(Error::Interrupted);
+            }
+            if self.is_held_back(offset, len) {
+                self.core.give_back(u64::from(len));
+                (charge, may) = (None, false);
+                continue;
             }
             // After the claim: the write lease names the file's quota, which a rename may have changed.
             charge = charge

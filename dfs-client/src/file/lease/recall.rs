@@ -3,7 +3,7 @@
 
 use crate::{
     error::Error,
-    file::{File, progress::Progress},
+    file::{File, progress::Progress, starved},
 };
 use futures::StreamExt;
 use std::{
@@ -103,17 +103,21 @@ impl File {
                 sleep(RETRY_INTERVAL).await;
             }
         };
-        let limit = || match self.core.blocks.is_starved() {
-            true => STARVED_WAIT,
-            false => COMMIT_WAIT,
+        let stalled = async {
+            tokio::select! {
+                biased;
+                // The traffic of other files is no progress then.
+                () = self.until_starved(STARVED_WAIT) => {}
+                () = Progress::until_stalled(&self.core, || self.unsent(), || COMMIT_WAIT) => {}
+            }
         };
         tokio::select! {
             biased;
             () = self.core.master.backlog.until(|_| self.is_late(&self.state.lock())) => {}
             () = flushed => {}
-            () = Progress::until_stalled(&self.core, || self.unsent(), limit) => {
+            () = stalled => {
                 let left = self.unsent();
-                self.core.master.interrupt(&self.session());
+                starved::interrupt(&self.core, &self.session()).await;
                 tracing::warn!(
                     inode = %self.inode,
                     "{left} bytes could not be flushed; other mounts read stale data until they are"

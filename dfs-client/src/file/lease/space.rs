@@ -37,16 +37,6 @@ impl File {
             .try_charge(state.account.as_ref()?, u64::from(len))
     }
 
-    /// Refuses a write that would set aside late changes which only wait for space.
-    pub(crate) fn check_shortage(&self) -> Result<(), FsError> {
-        let backlog = &self.core.master.backlog;
-        if !backlog.is_pending() {
-            return Ok(());
-        }
-        let version = self.state.lock().committed.attr.data_version;
-        backlog.check_write(self.inode, version)
-    }
-
     /// Whether a charge belongs to the file's current scope.
     pub(super) fn is_in_scope(&self, charge: &Charge) -> bool {
         let state = self.state.lock();

@@ -359,7 +359,8 @@ impl File {
         self.check_lost()
     }
 
-    /// Waits until `done` holds, checking it at each progress notification.
+    /// Waits until `done` holds, checking it at each progress notification. Fails if the master refuses
+    /// the file's late changes.
     pub(in crate::file) async fn wait_until(
         &self,
         done: impl Fn(&File) -> bool,
@@ -376,8 +377,11 @@ impl File {
                 return Ok(());
             }
             row.get_or_insert_with(|| self.core.waits.write(Wait::File { inode, what }));
-            if timeout_at(until, progress).await.is_err() {
-                return Err(self.gave_up(what));
+            let backlog = &self.core.master.backlog;
+            tokio::select! {
+                biased;
+                waited = timeout_at(until, progress) => waited.map_err(|_| self.gave_up(what))?,
+                error = backlog.until_refused(|backlog| backlog.affects(inode)) => return Err(error),
             }
         }
     }

@@ -34,6 +34,30 @@ impl Table {
         Unlocked { inodes, names }
     }
 
+    /// The effect of losing all locks of the files that `are_lost`.
+    pub(crate) fn unlocked(&self, places: &Places, are_lost: impl Fn(&File) -> bool) -> Unlocked {
+        let mut files = self.all();
+        files.retain(|file| file.locks.are_relied_on() && are_lost(file));
+        let mut inodes = BTreeSet::from_iter(files.iter().map(|file| file.inode));
+        let locked = inodes.iter().filter_map(|inode| places.0.get(inode));
+        let names = Vec::from_iter(
+            locked.flat_map(|place| journals_of(&place.name).map(|name| (place.parent, name))),
+        );
+        for (inode, place) in &places.0 {
+            if names.contains(&(place.parent, place.name.clone())) {
+                inodes.insert(*inode);
+            }
+        }
+        Unlocked { inodes, names }
+    }
+
+    /// The files that have handles, dirty data or locks.
+    pub(crate) fn in_use(&self) -> BTreeSet<InodeId> {
+        let files = self.all().into_iter();
+        let used = files.filter(|file| !file.is_idle() || file.locks.are_relied_on());
+        used.map(|file| file.inode).collect()
+    }
+
     /// Makes the open journals of these files fail, and protects their names while the files are open.
     pub(crate) fn lose_journals(&self, places: &Places, unlocked: &[Arc<File>]) {
         let mut known = self.unlocked.lock();

@@ -8,7 +8,6 @@ use crate::{
     call::Call,
     error::Error,
     link::{lease::Reply, session::Session},
-    outbox::modified_by,
 };
 use dfs_proto::{
     attr::Attr,
@@ -88,15 +87,6 @@ fn changes_names(change: &Change) -> bool {
     )
 }
 
-/// Whether a change may move a directory above late changes, or alter its rights. They would be set aside.
-fn may_move_ancestor(change: &Change) -> bool {
-    match change {
-        Change::SetAttr { set, .. } => set.mode.is_some() || set.uid.or(set.gid).is_some(),
-        Change::Rename { .. } | Change::SetXattr { .. } | Change::RemoveXattr { .. } => true,
-        _ => false,
-    }
-}
-
 /// Whether an fsync of the inodes in a change's reply must cover it.
 fn modifies(change: &Change) -> bool {
     use Change::{CloneRange, Commit, Fallocate, Open};
@@ -152,25 +142,19 @@ impl Master {
     ) -> Result<Reply<Changed>, Error> {
         let exclusion = session.window.exclude(change);
         if is_ordered(change) {
-            self.drain(session, None).await?;
+            self.drain_for(session, change).await?;
         }
         // The next holder of a lock must see the writes under it (N8).
-        if self.backlog.is_pending()
-            && (changes_names(change) || matches!(change, Change::Unlock { .. }))
-        {
-            self.follow_backlog(&modified_by(change)).await?;
-        }
-        if may_move_ancestor(change) {
-            self.await_unblocked().await?;
-        }
+        let follows = changes_names(change) || matches!(change, Change::Unlock { .. });
+        let passage = match follows && self.backlog.is_pending() {
+            true => self.follow_with(change).await?,
+            false => None,
+        };
         if changes_names(change) {
             self.lost.check_program(change)?;
         }
         // A commit sends writes that have returned, so it belongs to no call.
         let is_of_call = modifies(change) && !matches!(change, Change::Commit { .. });
-        if is_of_call && self.backlog.is_pending() {
-            self.backlog.check_shortage(change, &modified_by(change))?;
-        }
         let (stamp, after) = (self.lease.stamp(), self.settings.operation_timeout);
         let Ok(taken) = timeout(after, session.tickets.take(releases_lease(change))).await else {
             return Err(self.timed_out("a slot for another change", after, "too many unanswered"));
@@ -206,8 +190,30 @@ impl Master {
             let (index, now) = (reply.source.index, self.clock.monotonic());
             self.lost.note_applied(index, reply.answer.attrs(), now);
         }
+        if let (Some((_, before)), Changed::Removed { parent, attr }) = (&passage, &reply.answer) {
+            for (before, after) in before.iter().zip([parent, attr]) {
+                self.backlog.rebase(before, after);
+            }
+        }
         exclusion.end(&reply.answer, reply.source.index);
         Ok(reply)
+    }
+
+    /// Waits for the deferred changes. A commit passes those of other files that are about to become late.
+    async fn drain_for(&self, session: &Session, change: &Change) -> Result<(), Error> {
+        let passes = async {
+            let _ = self
+                .backlog
+                .is_imminent
+                .subscribe()
+                .wait_for(|is| *is)
+                .await;
+        };
+        tokio::select! {
+            biased;
+            drained = self.drain(session, None) => drained,
+            () = passes, if matches!(change, Change::Commit { durable: false, .. }) => Ok(()),
+        }
     }
 
     /// Checks a request that has its ticket. The master fences the lower tickets of an earlier round.

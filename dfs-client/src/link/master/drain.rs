@@ -4,13 +4,15 @@ use super::Master;
 use crate::{
     error::Error,
     link::{session::Session, waits::Wait},
+    outbox::Backlog,
 };
-use dfs_proto::error::FsError;
-use dfs_proto::id::InodeId;
+use dfs_proto::{error::FsError, id::InodeId, name::Name};
 use std::{sync::atomic::Ordering, time::Duration};
 
 /// The query behind a read of pages.
 pub(super) const VIEW: &str = "a view of a file";
+/// The queries behind the resolution of a path. Their callers add the changes of a stalled backlog.
+const OF_PATHS: [&str; 3] = ["attributes", "a lookup", "an extended attribute"];
 
 impl Master {
     /// Makes all unsent changes late ones, and voids the caches.
@@ -57,7 +59,10 @@ impl Master {
             || what == VIEW && !inodes.iter().any(|inode| self.backlog.affects(*inode))
         {
             true => Ok(()),
-            false => self.follow_backlog(inodes).await,
+            false => match inodes {
+                [inode] if OF_PATHS.contains(&what) => self.follow_unless_shown(*inode, None).await,
+                _ => self.follow_backlog(inodes).await,
+            },
         }
     }
 
@@ -100,10 +105,33 @@ impl Master {
         }
     }
 
-    /// Waits until the backlog no longer delays a request about these inodes.
+    /// Waits until the backlog no longer delays a request about these inodes. Fails if the master refuses
+    /// their changes.
     pub(crate) async fn follow_backlog(&self, inodes: &[InodeId]) -> Result<(), Error> {
-        self.wait_for_backlog(self.backlog.until_clear_for(inodes))
-            .await
+        let is_concerned = |backlog: &Backlog| inodes.iter().any(|inode| backlog.affects(*inode));
+        tokio::select! {
+            biased;
+            followed = self.wait_for_backlog(self.backlog.until_clear_for(inodes)) => followed,
+            error = self.backlog.until_refused(is_concerned) => Err(error),
+        }
+    }
+
+    /// Like [`Master::follow_backlog`], unless it [shows](Backlog::shows) the inode or its entry `name`.
+    pub(crate) async fn follow_unless_shown(
+        &self,
+        inode: InodeId,
+        name: Option<&Name>,
+    ) -> Result<(), Error> {
+        let inodes = [inode];
+        let is_hidden = |backlog: &Backlog| {
+            !backlog.is_interrupted() && backlog.affects(inode) && !backlog.shows(inode, name)
+        };
+        tokio::select! {
+            biased;
+            followed = self.wait_for_backlog(self.backlog.until_clear_for(&inodes)) => followed,
+            () = self.backlog.until(|backlog| backlog.shows(inode, name)) => Ok(()),
+            error = self.backlog.until_refused(is_hidden) => Err(error),
+        }
     }
 
     /// Waits until the backlog is empty.
@@ -112,16 +140,10 @@ impl Master {
             .await
     }
 
-    /// Waits until the backlog has only changes that the master refuses for now.
-    pub(super) async fn await_unblocked(&self) -> Result<(), Error> {
-        self.wait_for_backlog(
-            self.backlog
-                .until(|backlog| !backlog.is_interrupted() && backlog.blocked().is_empty()),
-        )
-        .await
-    }
-
-    async fn wait_for_backlog(&self, done: impl Future<Output = ()>) -> Result<(), Error> {
+    pub(super) async fn wait_for_backlog(
+        &self,
+        done: impl Future<Output = ()>,
+    ) -> Result<(), Error> {
         if !self.backlog.is_pending() {
             return Ok(());
         }

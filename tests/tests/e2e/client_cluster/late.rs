@@ -379,7 +379,7 @@ fn late_changes_retain_the_acknowledged_times() {
 }
 
 #[test]
-fn all_dirty_data_is_set_aside_after_a_lost_lock() {
+fn a_session_that_ends_with_locks_sets_aside_only_their_files() {
     let world = World::new();
     let ours = &world.ours;
     let handles = world.run(async {
@@ -387,7 +387,7 @@ fn all_dirty_data_is_set_aside_after_a_lost_lock() {
         for (folder, text) in [
             ("plain", "log"),
             ("base", "data"),
-            ("base", "journal"),
+            ("base", "data-journal"),
             ("plain", "lock"),
         ] {
             let _ = mkdir(ours, ROOT, folder).await;
@@ -413,15 +413,11 @@ fn all_dirty_data_is_set_aside_after_a_lost_lock() {
         data.write(Some(0), b"old", false).await.unwrap();
         data.fsync().await.unwrap();
     });
-    world.run(handles[0].fsync()).unwrap_err();
+    world.run(handles[0].fsync()).unwrap();
     world.run(ours.sync_names()).unwrap_err();
-    assert!(world.files(&["plain"]) == files([("/lock", b"old"), ("/log", b"old")]));
-    assert!(world.files(&["base"]) == files([("/data", b"old"), ("/journal", b"old")]));
-    let rescued = files([
-        ("/base/data", b"newer"),
-        ("/base/journal", b"newer"),
-        ("/plain/log", b"newer"),
-    ]);
+    assert!(world.files(&["plain"]) == files([("/lock", b"old"), ("/log", b"newer")]));
+    assert!(world.files(&["base"]) == files([("/data", b"old"), ("/data-journal", b"old")]));
+    let rescued = files([("/base/data", b"newer"), ("/base/data-journal", b"newer")]);
     assert!(world.files(&["dfs-conflicts", "client-7"]) == rescued);
 }
 
@@ -437,9 +433,9 @@ fn the_next_lock_holder_finds_a_finished_transaction_and_keeps_its_journal() {
         data.write(Some(0), b"new", false).await.unwrap();
         data.unlock(LOCK.owner, LOCK.range).await.unwrap();
         data.lock(LOCK).await.unwrap();
-        put(ours, top, "journal", b"hot").await.unwrap();
+        put(ours, top, "data-journal", b"hot").await.unwrap();
         ours.sync_names().await.unwrap();
-        deferred(ours.unlink(top, &name("journal")));
+        deferred(ours.unlink(top, &name("data-journal")));
         (top, data)
     });
     world.fence();
@@ -454,7 +450,9 @@ fn the_next_lock_holder_finds_a_finished_transaction_and_keeps_its_journal() {
         file
     });
     world.run(ours.sync_names()).unwrap_err();
-    world.run(theirs.lookup(top, &name("journal"))).unwrap();
+    world
+        .run(theirs.lookup(top, &name("data-journal")))
+        .unwrap();
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod sharing;
 mod stalls;
 mod tap;
 mod tapped;
+mod unstored;
 
 use crate::in_process::Cluster;
 use dfs_client::{Dfs, OpenFile, OpenHow, Seek};

@@ -1,0 +1,237 @@
+//! Tests a client with bytes that lack space or minions, in simulated time.
+
+use super::{
+    CALLER, Cluster,
+    behind::{content, deferred, mkdir, put, warm, writer},
+    name, open,
+    tapped::Tapped,
+};
+use dfs_client::{Dfs, Error, OpenFile, OpenHow};
+use dfs_host::disk::SimulatedDisk;
+use dfs_proto::{
+    block::Copies,
+    change::{Changed, RenameMode},
+    error::FsError,
+    id::InodeId,
+    service::{AdminClient, MasterResponse, MinionRequest},
+    session::{FLOCK_RANGE, LockKind, LockWish},
+};
+use dfs_tests::wait::soon;
+use futures::future::join_all;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+use tokio::time::timeout;
+
+const ROOT: InodeId = InodeId::ROOT;
+const DATA: &[u8] = &[7; 100_000];
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn create(dfs: &Dfs, parent: InodeId, text: &str) -> Arc<OpenFile> {
+    dfs.create(parent, &name(text), 0o644, CALLER)
+        .await
+        .unwrap()
+        .1
+}
+
+async fn require(cluster: &Cluster, directory: InodeId, least: u32) {
+    let (admin, copies): (AdminClient, _) = (cluster.local().await, Copies { wanted: 3, least });
+    admin
+        .set_policy(soon(), directory, Some(copies))
+        .await
+        .unwrap()
+        .unwrap();
+}
+
+/// Returns a directory that needs all minions.
+async fn strict(cluster: &Cluster) -> InodeId {
+    let dfs = cluster.client().await;
+    let directory = mkdir(&dfs, ROOT, "strict").await.unwrap();
+    dfs.shutdown(SECOND).await.unwrap();
+    require(cluster, directory, 3).await;
+    directory
+}
+
+/// Saves a file outside that directory, as an editor does.
+async fn save(dfs: &Dfs) {
+    put(dfs, ROOT, "new", &vec![1; 3 << 20]).await.unwrap();
+    dfs.rename(
+        ROOT,
+        &name("new"),
+        ROOT,
+        &name("saved"),
+        RenameMode::Replace,
+    )
+    .await
+    .unwrap();
+}
+
+#[tokio::test]
+async fn writers_without_minions_hold_up_no_other_file_and_obey_a_lower_policy() {
+    let mut cluster = Cluster::simulated().await;
+    let (top, ours) = (strict(&cluster).await, cluster.client().await);
+    cluster.minions.pop().unwrap().stop().await;
+    let removed = create(&ours, top, "removed").await;
+    removed.write(None, DATA, false).await.unwrap();
+    timeout(8 * SECOND, removed.flush()).await.unwrap_err();
+    ours.unlink_by(top, &name("removed"), super::removers::remover())
+        .await
+        .unwrap();
+    removed.release();
+    ours.sync_all().await.unwrap();
+
+    let mut writers = join_all((0..200).map(|number: u32| {
+        let ours = ours.clone();
+        tokio::spawn(async move { put(&ours, top, &number.to_string(), DATA).await })
+    }));
+    timeout(5 * SECOND, &mut writers).await.unwrap_err();
+    assert!(ours.dirty_bytes() <= 4 << 20, "{}", ours.dirty_bytes());
+    save(&ours).await;
+    put(&ours, top, "inline", b"small").await.unwrap();
+    require(&cluster, top, 2).await;
+    for written in writers.await {
+        assert!(content(&ours, written.unwrap().unwrap()).await == DATA);
+    }
+}
+
+#[tokio::test]
+async fn bytes_without_minions_become_late_alone() {
+    for is_deferred in [false, true] {
+        let mut cluster = Cluster::simulated().await;
+        let (top, ours) = (strict(&cluster).await, writer(&cluster).await);
+        let (log, theirs) = (create(&ours, ROOT, "log").await, cluster.client().await);
+        let inner = mkdir(&ours, top, "inner").await.unwrap();
+        put(&ours, inner, "first", DATA).await.unwrap();
+        let file = create(&ours, inner, "file").await;
+        ours.sync_all().await.unwrap();
+        cluster.minions.pop().unwrap().stop().await;
+        file.write(None, DATA, false).await.unwrap();
+        let stall = async {
+            if is_deferred {
+                deferred(file.flush());
+                mkdir(&ours, ROOT, "after").await.unwrap();
+            } else {
+                theirs.getattr(file.inode()).await.unwrap();
+            }
+        };
+        let mut stall = std::pin::pin!(stall);
+        while timeout(SECOND / 10, &mut stall).await.is_err() {
+            log.write(None, &[1; 5000], false).await.unwrap();
+        }
+        log.fsync().await.unwrap();
+        save(&ours).await;
+        require(&cluster, top, 2).await;
+        file.fsync().await.unwrap();
+        assert!(content(&theirs, file.inode()).await == DATA);
+    }
+}
+
+/// Lets no bytes reach a minion, until the caller clears the flag.
+fn fill(cluster: &Tapped) -> Arc<AtomicBool> {
+    let is_full = Arc::new(AtomicBool::new(true));
+    for minion in &cluster.minions {
+        let is_full = is_full.clone();
+        minion.on_request(move |call| {
+            !is_full.load(SeqCst) || !matches!(call, MinionRequest::Append { .. })
+        });
+    }
+    let refuses = is_full.clone();
+    cluster.master.on_reply(move |reply| {
+        if let MasterResponse::Change(Ok(logged)) = reply
+            && matches!(logged.answer, Changed::Placed { .. })
+            && refuses.load(SeqCst)
+        {
+            *reply = MasterResponse::Change(Err(FsError::NoSpace(String::new())));
+        }
+        true
+    });
+    is_full
+}
+
+#[tokio::test]
+async fn files_that_wait_for_space_are_never_hidden_and_outlast_removals() {
+    let cluster = Tapped::simulated().await;
+    let ours = cluster.writer().await;
+    let top = warm(&ours, "top").await;
+    let mut files = Vec::new();
+    for text in ["closed", "removed", "open"] {
+        files.push(create(&ours, top, text).await);
+    }
+    ours.sync_all().await.unwrap();
+    let is_full = fill(&cluster);
+    for file in &files {
+        deferred(file.write(None, DATA, false));
+        deferred(file.flush());
+    }
+    let new = deferred(put(&ours, top, "new", DATA));
+    let (closed, held) = (files[0].inode(), files.pop().unwrap());
+    drop(files);
+
+    let full = Err(FsError::NoSpace(String::new()).into());
+    assert_eq!(held.fsync().await, full);
+    assert_eq!(held.read(0, 1).await.map(drop), full);
+    assert_eq!(held.write(None, b"x", false).await.map(drop), full);
+    assert_eq!(ours.open(closed, OpenHow::default()).await.map(drop), full);
+    assert_eq!(ours.lookup(top, &name("new")).await.map(drop), full);
+    assert_eq!(ours.readdir(top, 0, 9, true).await.map(drop), full);
+    assert_eq!(mkdir(&ours, top, "new").await.map(drop), full);
+    assert_eq!(
+        ours.rename(ROOT, &name("top"), ROOT, &name("to"), RenameMode::Replace)
+            .await,
+        full
+    );
+    assert_eq!(ours.lookup(ROOT, &name("top")).await.unwrap().inode, top);
+    assert_eq!(
+        ours.lookup(top, &name("closed")).await.unwrap().size,
+        DATA.len() as u64
+    );
+    for text in ["first", "removed", "open"] {
+        ours.unlink(top, &name(text)).await.unwrap();
+    }
+
+    is_full.store(false, SeqCst);
+    ours.sync_all().await.unwrap();
+    assert!(held.read(0, 1 << 20).await.unwrap() == DATA);
+    let theirs = cluster.client().await;
+    assert_eq!(theirs.getattr(top).await.unwrap().size, 2);
+    for inode in [closed, new] {
+        assert!(content(&theirs, inode).await == DATA);
+    }
+}
+
+#[tokio::test]
+async fn a_lock_voids_only_the_saved_changes_of_its_own_file() {
+    let mut cluster = Cluster::simulated().await;
+    let (ours, disk) = (cluster.client().await, SimulatedDisk::new(1, 1 << 30));
+    ours.save_unsent_on(disk.clone(), "saved".into()).await;
+    let mut files = Vec::new();
+    for text in ["data", "data-wal", "log"] {
+        files.push(open(&ours, put(&ours, ROOT, text, b"old").await.unwrap()).await);
+    }
+    let lock = LockWish {
+        owner: 1,
+        range: FLOCK_RANGE,
+        kind: LockKind::Exclusive,
+        pid: 1,
+    };
+    files[0].lock(lock).await.unwrap();
+    ours.sync_all().await.unwrap();
+    for file in &files {
+        file.write(Some(0), b"new", false).await.unwrap();
+    }
+    cluster.stop_master().await;
+    assert!(matches!(
+        ours.shutdown(SECOND).await,
+        Err(Error::TimedOut { .. })
+    ));
+    cluster.start_master().await;
+    let next = cluster.client().await;
+    next.save_unsent_on(disk, "saved".into()).await;
+    for (file, expected) in files.iter().zip([b"old", b"old", b"new"]) {
+        assert_eq!(content(&next, file.inode()).await, expected);
+    }
+}
