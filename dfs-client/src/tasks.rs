@@ -458,6 +458,9 @@ async fn age(core: Arc<Core>, table: Arc<Table>) {
     }
 }
 
+/// Maximum delegations that one visit ends, so that tickets remain for programs.
+const RETURNS_MAX: usize = 256;
+
 /// Ends idle delegations of locks. Another client's next lock would otherwise wait for a paused session.
 async fn return_locks(table: Arc<Table>) {
     loop {
@@ -467,6 +470,7 @@ async fn return_locks(table: Arc<Table>) {
             files
                 .iter()
                 .filter(|file| file.locks.take_idle())
+                .take(RETURNS_MAX)
                 .map(|file| file.give_up_locks()),
         )
         .await;
