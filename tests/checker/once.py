@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from random import Random
 
+import system
 from cluster import Cluster
 from system import PAGE, PUNCH_HOLE, Mapping, announce, copy, error_name, get, join, libc, put, require, send, spawn
 
@@ -150,6 +151,7 @@ class Program:
             running[self.rank] = repeat < repeats
             if not any(running[:]):
                 break
+            system.progress()
             time.sleep(random.choice([0, 0, 0.002, 0.01, 0.04]))
             try:
                 # A recall cleans the page.

@@ -15,7 +15,7 @@ FOUND, BROKEN = 1, 2
 LIBC = ctypes.CDLL(None, use_errno=True)
 LIBC.mmap.restype = ctypes.c_long
 # All processes share this text. The watchdog reports it once it stops changing.
-STEP = mmap.mmap(-1, 512)
+STEP = mmap.mmap(-1, 2012)
 
 
 class Finding(Exception):
@@ -28,11 +28,16 @@ def require(holds: object, otherwise: str) -> None:
 
 
 def announce(step: str) -> None:
-    STEP[:] = step.encode()[:500].ljust(504) + time.monotonic_ns().to_bytes(8, "big")
+    STEP[:2000] = step.encode()[:2000].ljust(2000)
+    progress()
+
+
+def progress() -> None:
+    STEP[2000:] = time.monotonic_ns().to_bytes(12, "big")
 
 
 def last_step() -> str:
-    return STEP[:500].decode().strip()
+    return STEP[:2000].decode().strip()
 
 
 def until(step: str, condition: Callable[[], object]) -> None:

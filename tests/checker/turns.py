@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 from shutil import rmtree
+from subprocess import PIPE, Popen
 
 from cluster import Cluster, kill
 from system import PUNCH_HOLE, Mapping, announce, copy, error_name, get, libc, put, require, send, until
@@ -35,13 +36,18 @@ class Program:
         self.files: dict[int, int] = {}
         self.flags: dict[int, int] = {}
         self.mappings: dict[int, Mapping] = {}
+        # A mount follows only real working directories, and this process has just one.
+        self.shell = Popen(["sh"], stdin=PIPE, stdout=PIPE, bufsize=0, cwd=root)
 
     def where(self) -> str:
-        return os.readlink(f"/proc/self/fd/{self.home}").removeprefix(self.root)
+        return os.readlink(f"/proc/{self.shell.pid}/cwd").removeprefix(self.root)
 
     def enter(self, path: str) -> None:
         left, self.home = self.home, os.open(path, os.O_DIRECTORY)
         os.close(left)
+        assert self.shell.stdin and self.shell.stdout
+        self.shell.stdin.write(f"cd /proc/{os.getpid()}/fd/{self.home}; echo $?\n".encode())
+        require(self.shell.stdout.readline() == b"0\n", "a shell cannot enter the directory")
 
     def open(self, slot: int, path: str, flags: int) -> None:
         self.close(slot)
@@ -58,6 +64,7 @@ class Program:
         for slot in list(self.files):
             self.close(slot)
         os.close(self.home)
+        self.shell.communicate()
 
     def mapping(self, slot: int) -> Mapping:
         if slot not in self.mappings:
@@ -112,7 +119,7 @@ class Round:
         self.cluster, self.roots, self.seed, self.random = cluster, roots, seed, Random(seed)
         self.local, self.mount, self.trace = f"{cluster.folder}/local/{seed}", 0, deque[str](maxlen=12)
         os.mkdir(self.local)
-        self.inodes = dict[int, int](), dict[int, int]()
+        self.inodes, self.moves = (dict[int, int](), dict[int, int]()), deque[str](maxlen=12)
         self.pairs = [self.start(root) for root in roots]
         # For each mount, the local inodes of the directories that another one has moved.
         self.moved = [set[int]() for _ in roots]
@@ -146,6 +153,8 @@ class Round:
         wanted, found = map(brief, results)
         require(results[0] == results[1], "\n    ".join([f"{found} instead of {wanted}, after", *self.trace]))
         self.trace.append(f"{text}: {wanted[:80]}")
+        if ("rename" in text or "chdir" in text) and not results[0]:
+            self.moves.append(text)
 
     def follow(self) -> None:
         """The kernel learns the new place of a working directory shortly after its move."""
@@ -156,7 +165,7 @@ class Round:
         if self.cluster.is_old(self.mount):
             os.stat(program.root + twin.where())
         step = f"turns {self.seed}: mount {self.mount}: getcwd gives {program.where()} instead of {twin.where()}"
-        until(step, lambda: program.where() == twin.where())
+        until("\n    ".join([f"{step}, after", *self.moves]), lambda: program.where() == twin.where())
 
     def pick(self, base: str, kind: str) -> str:
         """Most paths lead to the wanted kind of name."""
@@ -310,9 +319,8 @@ def run(cluster: Cluster, roots: list[str], seed: int) -> int:
     for mount in mounts:
         played.mount = mount
         played.follow()
-        played.both("close all", Program.end)
-        played.pairs[mount] = played.start(roots[mount])
         for path in [".", *tree(played.local)]:
             played.audit(path)
+        played.both("close all", Program.end)
     rmtree(played.local)
     return 0
