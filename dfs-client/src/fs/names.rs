@@ -202,7 +202,7 @@ impl Dfs {
                 let session = self.core.master.session().await?;
                 self.core.master.drain(&session, None).await?;
                 if self.core.master.backlog.is_pending() || !self.core.master.lost.is_empty() {
-                    self.check_complete(&self.getattr(inode).await?)?;
+                    self.check_complete(&self.getattr(inode).await?).await?;
                 }
                 learn(self.core.master.change(&session, change).await)
             }
@@ -211,7 +211,8 @@ impl Dfs {
 
     /// Fails for a file whose content may be incomplete, once. Such a file must not replace a good
     /// one, or appear under its final name.
-    fn check_complete(&self, attr: &Attr) -> Result<(), Error> {
+    async fn check_complete(&self, attr: &Attr) -> Result<(), Error> {
+        self.core.master.follow_backlog(&[attr.inode]).await?;
         match attr.kind == FileKind::File && self.core.master.lost.refuses_name(attr) {
             true => Err(Error::HandleLost(attr.inode)),
             false => Ok(()),

@@ -54,9 +54,9 @@ impl Dfs {
         let renamed = loop {
             let session = self.core.master.session().await?;
             self.core.master.drain(&session, None).await?;
-            // The lookup waits for content that is still in the backlog.
             if self.core.master.backlog.is_pending() || !self.core.master.lost.is_empty() {
-                self.check_complete(&self.lookup(parent, name).await?)?;
+                self.check_complete(&self.lookup(parent, name).await?)
+                    .await?;
             }
             match self.core.master.change(&session, change.clone()).await {
                 Err(Error::Refused(FsError::SyncFirst(blocks))) if Instant::now() < until => {

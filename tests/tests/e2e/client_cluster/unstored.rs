@@ -53,6 +53,8 @@ async fn strict(cluster: &Cluster) -> InodeId {
     let directory = mkdir(&dfs, ROOT, "strict").await.unwrap();
     dfs.shutdown(SECOND).await.unwrap();
     require(cluster, directory, 3).await;
+    // A directory that was just contended yields no write leases.
+    let _ = timeout(40 * SECOND, std::future::pending::<()>()).await;
     directory
 }
 
@@ -108,11 +110,13 @@ async fn bytes_without_minions_become_late_alone() {
         put(&ours, inner, "first", DATA).await.unwrap();
         let file = create(&ours, inner, "file").await;
         ours.sync_all().await.unwrap();
-        cluster.minions.pop().unwrap().stop().await;
         file.write(None, DATA, false).await.unwrap();
+        if is_deferred {
+            deferred(file.flush());
+        }
+        cluster.minions.pop().unwrap().stop().await;
         let stall = async {
             if is_deferred {
-                deferred(file.flush());
                 mkdir(&ours, ROOT, "after").await.unwrap();
             } else {
                 theirs.getattr(file.inode()).await.unwrap();
@@ -123,6 +127,7 @@ async fn bytes_without_minions_become_late_alone() {
             log.write(None, &[1; 5000], false).await.unwrap();
         }
         log.fsync().await.unwrap();
+        assert!(ours.holds_unsent(Duration::MAX));
         save(&ours).await;
         require(&cluster, top, 2).await;
         file.fsync().await.unwrap();

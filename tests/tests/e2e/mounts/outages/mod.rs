@@ -306,7 +306,7 @@ mod waiting {
         let changes = [
             fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o700)),
             fs::rename(folder, folder.with_extension("moved")),
-            fs::remove_file(&notes[0]),
+            append(b" refused"),
         ];
         assert!(changes.iter().all(Result::is_err), "{changes:?}");
         shell::ok(&format!("rm {ballasts}"));
