@@ -15,16 +15,13 @@ use dfs_proto::{
 };
 use lru::LruCache;
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{HashMap, HashSet},
     mem,
     time::Duration,
 };
 
 /// Maximum records. A directory without one counts as moved, if the kernel has it.
 const DIRECTORIES_MAX: usize = 100_000;
-
-/// The recalled directories that a repeated call awaits too, because it may name one of them.
-const RECALLED_MAX: usize = 16;
 
 /// A directory and a name in it.
 pub(crate) type Place = (InodeId, Name);
@@ -75,8 +72,6 @@ pub(crate) struct Places {
     doubts: HashMap<u32, Doubt>,
     /// The directories that a subdirectory may have left, with the number of such recalls.
     pub(crate) left: HashMap<InodeId, u64>,
-    /// The directories whose names were recalled last, newest first.
-    pub(crate) recalled: VecDeque<InodeId>,
     /// The processes that look up new names for the mount.
     pub(crate) visitors: HashSet<u32>,
 }
@@ -88,7 +83,6 @@ impl Default for Places {
             occupants: HashMap::new(),
             doubts: HashMap::new(),
             left: HashMap::new(),
-            recalled: VecDeque::new(),
             visitors: HashSet::new(),
         }
     }
@@ -187,16 +181,22 @@ impl Places {
         }
     }
 
-    /// Records a recall. Returns whether it singles out the name of a directory.
+    /// Records a recall. Returns whether it singles out a directory or its name.
     pub(super) fn recall(&mut self, recall: &Recall) -> bool {
         let places = recall.names.iter().map(|name| (recall.inode, name.clone()));
         let named = Vec::from_iter(places.filter_map(|place| self.at(&place)));
         for inode in &named {
             *self.left.entry(recall.inode).or_default() += 1;
-            self.recalled.push_front(*inode);
-            self.recalled.truncate(RECALLED_MAX);
+            self.directories.promote(inode);
         }
-        !named.is_empty() && !recall.whole
+        let is_itself = recall.names.is_empty() && self.directories.get(&recall.inode).is_some();
+        !recall.whole && (is_itself || !named.is_empty())
+    }
+
+    /// The directories that were used or recalled last.
+    pub(crate) fn recent(&self, count: usize) -> Vec<(InodeId, Place)> {
+        let recent = self.directories.iter().take(count);
+        Vec::from_iter(recent.filter_map(|(inode, known)| Some((*inode, known.place.clone()?))))
     }
 
     /// Whether a lookup is for the target of a repeated rename, and finds its source there. Only a

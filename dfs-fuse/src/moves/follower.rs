@@ -10,7 +10,8 @@ use super::{
 };
 use crate::forget::{Invalidator, Place, Step};
 use dfs_client::{Dfs, Error};
-use dfs_proto::{attr::FileKind, id::InodeId, name::Name};
+use dfs_proto::{attr::FileKind, error::FsError, id::InodeId, name::Name};
+use futures::future::join_all;
 use std::{io, mem, os::unix::ffi::OsStrExt, sync::Arc, time::Duration};
 use tokio::{
     sync::{Semaphore, SemaphorePermit, SetOnce},
@@ -31,6 +32,9 @@ const SEARCH_PAUSES: u32 = 20;
 
 const OUTAGE_POLL: Duration = Duration::from_millis(100);
 const VISITORS_MAX: usize = 4;
+
+/// A repeated call also awaits so many recent directories, because it may name a second moved one.
+const RECENT_MAX: usize = 32;
 
 /// The attempts to reach a directory that keeps moving.
 const ATTEMPTS: usize = 8;
@@ -140,12 +144,7 @@ impl Follower {
                 }
             }
             if let Step::Repeats(moved) = step {
-                let recalled = mem::take(&mut self.invalidator.places().recalled);
-                for other in recalled.into_iter().filter(|other| *other != moved) {
-                    if self.invalidator.places().of(other).is_some() {
-                        self.follow(other, false, &mut tour).await;
-                    }
-                }
+                self.follow_recent(&mut tour).await;
                 self.follow(moved, true, &mut tour).await;
             }
             if self.may_have_moved(inode) {
@@ -161,6 +160,19 @@ impl Follower {
         tokio::select! {
             () = work => {}
             () = outage => {}
+        }
+    }
+
+    async fn follow_recent<'a>(&'a self, tour: &mut Tour<'a>) {
+        let recent = self.invalidator.places().recent(RECENT_MAX);
+        let checks = recent
+            .into_iter()
+            .map(|(inode, (parent, name))| async move {
+                (!self.is_at(inode, parent, &name).await).then_some(inode)
+            });
+        for moved in join_all(checks).await {
+            let Some(inode) = moved else { continue };
+            self.follow(inode, true, tour).await;
         }
     }
 
@@ -180,6 +192,10 @@ impl Follower {
                     Some(next) => at = next,
                     None => break,
                 }
+                // Without a lease, no recall announces the next move.
+                if self.may_have_moved(at) {
+                    *self.invalidator.places().left.entry(place.0).or_default() += 1;
+                }
             }
             self.follow(at, false, tour).await;
         }
@@ -193,8 +209,10 @@ impl Follower {
             }
             let path = match self.path(inode).await {
                 Ok(Some(path)) => path,
-                Ok(None) => continue,
-                Err(Error::Refused(_)) => return self.invalidator.places().set(inode, None, false),
+                Err(Error::Refused(FsError::Stale(gone))) if gone == inode => {
+                    return self.invalidator.places().set(inode, None, false);
+                }
+                Ok(None) | Err(Error::Refused(FsError::Stale(_))) => continue,
                 Err(error) => return tracing::debug!(%inode, "cannot find a directory: {error}"),
             };
             match self.visit(&path, is_repeated, tour).await {
@@ -228,7 +246,11 @@ impl Follower {
                 let permit = self.visitors.acquire().await.map_err(io::Error::other)?;
                 match Visitor::start(self.site.wait().await, self.invalidator.clone()).await {
                     Ok(visitor) => (visitor, permit),
-                    Err(error) => return Ok(error.raw_os_error().unwrap_or(libc::ECHILD)),
+                    // The mount point is hidden, or has moved.
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                        return Ok(libc::EXDEV);
+                    }
+                    Err(error) => return Err(error),
                 }
             }
         };
