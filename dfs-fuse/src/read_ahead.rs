@@ -3,6 +3,7 @@
 //! No program sees that error. The kernel requests each page that it needs again, in the program's own
 //! thread. That request takes none of the connection's background slots, and must not fail.
 
+use crate::forget::TrackedRequest;
 use dfs_client::{Error, Program};
 use dfs_host::{disk::page_bytes, procfs};
 use nix::{errno::Errno, sys::signal::kill, unistd::Pid};
@@ -59,14 +60,20 @@ fn is_read_ahead(size: u32, thread: i32) -> bool {
 /// A missing page shows that the kernel's size is too large. `fuse_read_update_size` lowers it only if
 /// nothing has overtaken the request, so read-ahead makes way for a fresh one. If that is overtaken
 /// too, an interrupted call is better than wrong bytes.
-pub(crate) fn exposes_padding(size: u32, len: usize, is_overtaken: impl Fn() -> bool) -> bool {
+pub(crate) fn exposes_padding(request: &TrackedRequest, size: u32, len: usize) -> bool {
     let (size, page) = (u64::from(size), page_bytes());
-    len as u64 + page <= size && (size > page || is_overtaken())
+    if len as u64 + page > size {
+        return false;
+    }
+    request.note_shrunk();
+    size > page || request.is_overtaken()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::forget::{Asks, Invalidator};
+    use dfs_proto::{extent::FileRange, id::InodeId};
     use futures::future::join_all;
 
     /// Returns how many of `count` reads fail, which each wait for a minute.
@@ -93,10 +100,12 @@ mod tests {
     #[test]
     fn only_a_fresh_request_of_one_page_learns_that_the_page_is_gone() {
         let page = u32::try_from(page_bytes()).unwrap();
-        assert!(exposes_padding(2 * page, page as usize, || false));
-        assert!(!exposes_padding(2 * page, page as usize + 1, || true));
-        assert!(exposes_padding(page, 0, || true));
-        assert!(!exposes_padding(page, 0, || false));
-        assert!(!exposes_padding(page, 1, || true));
+        let (invalidator, inode) = (Invalidator::default(), InodeId(7));
+        let request = invalidator.looks(inode, Asks::Pages(FileRange::default()));
+        assert!(exposes_padding(&request, 2 * page, page as usize));
+        assert!(!exposes_padding(&request, page, 0));
+        invalidator.attributes(inode);
+        assert!(exposes_padding(&request, page, 0));
+        assert!(!exposes_padding(&request, page, 1));
     }
 }

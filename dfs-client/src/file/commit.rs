@@ -59,6 +59,15 @@ impl Proposal {
     }
 }
 
+/// Ends the record of an unanswered commit, also if its caller is cancelled.
+struct Proposed<'a>(&'a File);
+
+impl Drop for Proposed<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().proposed = None;
+    }
+}
+
 /// The next step of the commit loop.
 enum Next {
     /// Nothing is ready.
@@ -223,11 +232,11 @@ impl File {
         };
         let session = self.session();
         self.note_committing(&proposal.commit, proposal.upto);
-        let Reply { source, answer, .. } = self
-            .core
-            .master
-            .change_in((&session, round), &change)
-            .await?;
+        self.state.lock().proposed = Some((Instant::now(), proposal.upto));
+        let proposed = Proposed(self);
+        let reply = self.core.master.change_in((&session, round), &change).await;
+        drop(proposed);
+        let Reply { source, answer, .. } = reply?;
         let Changed::Committed(attrs) = answer else {
             return Err(Error::Unfitting("to Commit".to_owned()));
         };

@@ -95,7 +95,7 @@ impl File {
         };
         let parts: Option<Vec<Bytes>> = plan.spans.iter().map(at_hand).collect();
         parts
-            .filter(|_| how == Use::Once || self.state.lock().pages.admit(range, recalls))
+            .filter(|_| how == Use::Once || self.state.lock().admit(range, recalls))
             .map(gather)
     }
 
@@ -115,7 +115,7 @@ impl File {
         let _filling = Filling { file: self, number };
         let mut awaited = AWAITED_MIN;
         loop {
-            let may_begin = |file: &File| file.state.lock().pages.may_admit(range);
+            let may_begin = |file: &File| file.state.lock().may_admit(range);
             self.wait_until(may_begin, until, "a lease recall").await?;
             let recalls = {
                 let pages = &mut self.state.lock().pages;
@@ -133,7 +133,7 @@ impl File {
     /// Ends read `number`, unless a recall has overtaken it. Returns whether its data may be cached.
     fn end_filling(&self, number: u64, range: FileRange, recalls: u64) -> bool {
         let mut state = self.state.lock();
-        if !state.pages.admit(range, recalls) {
+        if !state.admit(range, recalls) {
             state.pages.await_read(number, Duration::ZERO);
             return false;
         }
@@ -277,7 +277,9 @@ impl File {
             return Err(Error::HandleLost(self.inode));
         }
         self.learn(answer, source.index);
-        if source.stamp.is_none() {
+        // A recall invalidates the pages of the reads that it admits.
+        let is_covered = !part.is_empty() && self.state.lock().pages.is_invalidating();
+        if source.stamp.is_none() && !is_covered {
             // No recall comes without a lease, so the next read must refresh again.
             self.core.cache_holder.forget_content(self.inode);
         }
@@ -369,6 +371,14 @@ fn unit(offset: u32, around: (u32, u32)) -> (u32, u32) {
 }
 
 impl State {
+    fn may_admit(&self, range: FileRange) -> bool {
+        !self.pages.hides_end(range, self.size()) && self.pages.may_admit(range)
+    }
+
+    fn admit(&mut self, range: FileRange, recalls: u64) -> bool {
+        self.may_admit(range) && self.pages.admit(range, recalls)
+    }
+
     /// Plans a read of `range`, clipped to the file size.
     fn plan(&self, range: FileRange) -> Result<Plan, Unplanned> {
         if self.committed.stale {

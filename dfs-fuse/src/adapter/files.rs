@@ -167,7 +167,9 @@ impl Adapter {
             let opened = dfs.open(asked.inode, how).await?;
             let keeps = revalidate_on_open(&invalidator, &opened).await;
             // A direct read uses neither pages nor the kernel's size, so it cannot meet padding.
-            let bypasses = may_bypass && dfs.may_shrink(&opened.attr);
+            // With O_DIRECT alone, it would take a background slot.
+            let is_direct = how_opened & libc::O_DIRECT != 0;
+            let bypasses = may_bypass && (is_direct || dfs.may_shrink(&opened.attr));
             Ok((opened, keeps, bypasses))
         };
         self.answers.later(
@@ -509,8 +511,7 @@ impl Adapter {
 
 /// Answers a read. `fill` is its size if it fills pages.
 fn send_data(reply: ReplyData, bytes: &[u8], fill: Option<u32>, request: &TrackedRequest) {
-    let is_overtaken = || request.is_overtaken();
-    match fill.is_some_and(|size| read_ahead::exposes_padding(size, bytes.len(), is_overtaken)) {
+    match fill.is_some_and(|size| read_ahead::exposes_padding(request, size, bytes.len())) {
         true => reply.error(Errno::EINTR),
         false => reply.data(bytes),
     }

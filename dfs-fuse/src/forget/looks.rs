@@ -11,6 +11,9 @@
 //! A wait ends with the proof of a later request (see `threads`). Waits are short and bounded, so a
 //! busy reader cannot starve a writer.
 
+mod shrinks;
+
+use self::shrinks::Shrinks;
 use super::{
     fills::Fills,
     threads::{Proof, Receiver, Threads},
@@ -114,6 +117,7 @@ impl Default for Table {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RequestTracker {
     table: Arc<Mutex<Table>>,
+    shrinks: Arc<Shrinks>,
     pub(super) threads: Arc<Threads>,
 }
 
@@ -128,6 +132,11 @@ pub(crate) struct TrackedRequest {
 }
 
 impl TrackedRequest {
+    /// Records that the kernel's size of the file is too large.
+    pub(crate) fn note_shrunk(&self) {
+        self.looks.shrinks.note(self.inode, self.receiver);
+    }
+
     /// Whether an invalidation has followed the request. The kernel then takes no size from the reply.
     pub(crate) fn is_overtaken(&self) -> bool {
         let looks = self.looks.table.lock();
@@ -405,7 +414,10 @@ impl RequestTracker {
             let now = Instant::now();
             activity.is_ready(&self.threads, now, now - since)
         };
-        let is_done = || self.table.lock().inodes.get(&inode).is_none_or(is_ready);
+        let is_done = || {
+            let is_quiet = self.table.lock().inodes.get(&inode).is_none_or(is_ready);
+            is_quiet && self.shrinks.is_ready(inode, &self.threads, since.elapsed())
+        };
         self.threads.until(is_done).await;
     }
 

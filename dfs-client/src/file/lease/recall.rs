@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Maximum time without commit progress in a recall. Other clients then stop waiting, and the data
 /// becomes a late change.
@@ -29,6 +29,10 @@ const YIELD_WAIT: Duration = Duration::from_secs(1);
 /// A recall passes the pages that a truncation withholds after this time. Most truncations wait for
 /// no such recall and end sooner, so that the pages are committed first.
 const WITHHELD_WAIT: Duration = Duration::from_millis(200);
+
+/// A recall passes an unanswered commit of mapped pages after this time. The second applies if more
+/// pages follow, which the recalling change then overtakes. It exceeds the queue of a full link.
+const PROPOSED_WAITS: [Duration; 2] = [Duration::from_millis(300), Duration::from_secs(3)];
 
 impl File {
     /// Blocks writes until [`File::give_up`], because another client wants to read or change the
@@ -49,7 +53,7 @@ impl File {
     /// required it. If `changes`, the cached file state is refreshed before its next use.
     pub(crate) async fn give_up(self: &Arc<Self>, changes: bool, lease: Option<u64>) {
         self.give_up_locks().await;
-        self.commit_all().await;
+        self.commit_for_recall().await;
         let since = Instant::now();
         // The truncation may be waiting for the recalling client, which has the same problem (L3).
         let passes = || {
@@ -69,7 +73,7 @@ impl File {
         })
         .await;
         // The kernel writes back dirty mapped pages before invalidating them.
-        self.commit_all().await;
+        self.commit_for_recall().await;
         self.end_recall(changes, lease);
     }
 
@@ -90,6 +94,27 @@ impl File {
         self.note_base(&mut state);
         drop(state);
         self.progress.notify_waiters();
+    }
+
+    /// Like [`File::commit_all`], but may leave mapped pages to a task. No write lease covers them, so
+    /// their commit waits for other clients, whose commit of another file may wait for this one (L3).
+    async fn commit_for_recall(self: &Arc<Self>) {
+        if !self.is_unsent() || !self.may_be_mapped() || self.state.lock().is_claimed {
+            self.commit_all().await;
+            let state = &mut *self.state.lock();
+            state.is_claimed &= self.is_late(state);
+            return;
+        }
+        let is_held_up = || {
+            let state = self.state.lock();
+            state.proposed.is_some_and(|(since, upto)| {
+                since.elapsed() >= PROPOSED_WAITS[usize::from(!state.buffer.ends_with(upto))]
+            })
+        };
+        let (file, stopped) = (self.clone(), self.core.master.stopped.clone());
+        let work = stopped.run_until_cancelled_owned(async move { file.commit_all().await });
+        let mut task = self.core.runtime.spawn(work);
+        while timeout(RETRY_INTERVAL, &mut task).await.is_err() && !is_held_up() {}
     }
 
     /// Commits all writes for as long as there is progress.

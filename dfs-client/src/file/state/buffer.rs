@@ -326,6 +326,15 @@ impl WriteBuffer {
         self.batches.front().is_none_or(|b| b.writes > writes)
     }
 
+    /// Whether no data follows batch `number`.
+    pub(crate) fn ends_with(&self, number: u64) -> bool {
+        self.dirty_bytes() == 0
+            && self
+                .batches
+                .back()
+                .is_some_and(|last| last.number == number)
+    }
+
     /// Marks the batches up to `upto` that reference `block` for resending, and returns them.
     pub(crate) fn unsend(&mut self, block: BlockId, upto: u64) -> Vec<u64> {
         let mut again = Vec::new();

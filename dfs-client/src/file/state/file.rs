@@ -53,6 +53,8 @@ pub(in crate::file) struct State {
     pub(in crate::file) is_collected: bool,
     /// The uncommitted data includes writes under a lease, and not only pages of a mapping.
     pub(in crate::file) is_claimed: bool,
+    /// The start and the last batch of the commit that the master has not answered.
+    pub(in crate::file) proposed: Option<(Instant, u64)>,
 
     /// The journal gets the bytes of each write (J9).
     pub(in crate::file) records_writes: bool,
@@ -118,6 +120,7 @@ impl File {
             errors: Errors::new(journal.clone()),
             is_collected: false,
             is_claimed: false,
+            proposed: None,
 
             records_writes: false,
             unsent: None,

@@ -78,6 +78,11 @@ impl Invalidation {
         now.is_some()
     }
 
+    /// Whether the kernel is dropping pages, and reads may wait for that.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.now.is_some() && !self.yields
+    }
+
     fn is_queued(&self, range: FileRange) -> bool {
         range.is_empty() || self.next.iter().any(|one| one.overlap(range) == range)
     }

@@ -1,7 +1,7 @@
 //! Tracks the kernel's page cache of a file: reads, pending writes and invalidation. Pure.
 
 use super::{
-    held::{Write, filled_by},
+    held::{Write, filled_by, held_by},
     invalidation::Invalidation,
 };
 use dfs_proto::extent::FileRange;
@@ -120,6 +120,15 @@ impl KernelPages {
         self.invalidation
             .as_ref()
             .is_none_or(|all| all.may_admit(range))
+    }
+
+    /// Whether a read whose last page is beyond the file's `size` must wait. The kernel would not
+    /// learn that size during an invalidation.
+    pub(crate) fn hides_end(&self, range: FileRange, size: u64) -> bool {
+        self.invalidation
+            .as_ref()
+            .is_some_and(Invalidation::is_under_way)
+            && size <= held_by(range).start
     }
 
     /// Whether a read that began after so many `recalls` may fill the pages of `range` with its data.

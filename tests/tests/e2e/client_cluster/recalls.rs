@@ -173,6 +173,33 @@ async fn no_pair_of_changes_beside_dirty_mappings_deadlocks() {
 }
 
 #[tokio::test]
+async fn syncs_of_several_mapped_files_on_two_clients_do_not_deadlock() {
+    let cluster = Tapped::simulated().await;
+    let (ours, theirs) = (cluster.client().await, cluster.client().await);
+    let mut pages = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        let file = create(&ours, name).await;
+        write(&file, 0, &[7; 8192]).await;
+        pages.extend([(open(&theirs, file.inode()).await, 4096), (file, 0)]);
+    }
+    let programs = pages.iter().zip(0..).map(|((file, at), rank)| async move {
+        file.record_writes();
+        for round in 0..30_u8 {
+            let began = Instant::now();
+            read(file, *at, 4096).await;
+            pass(Duration::from_millis(u64::from(round) * rank % 3)).await;
+            file.write_back(*at, &[round; 4096], false).await.unwrap();
+            file.fsync().await.unwrap();
+            assert!(began.elapsed() < 9 * SECOND);
+        }
+    });
+    futures::future::join_all(programs).await;
+    for (file, _) in &pages {
+        assert!(read(file, 0, 8192).await == [29; 8192]);
+    }
+}
+
+#[tokio::test]
 async fn only_a_recent_rewrite_by_another_client_costs_the_page_cache() {
     let cluster = Tapped::simulated().await;
     let (ours, theirs) = (cluster.client().await, cluster.client().await);
