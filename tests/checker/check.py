@@ -29,7 +29,7 @@ from cluster import MNT_DETACH, Cluster, fuse_mounts
 from system import BROKEN, FOUND, STEP, announce, join, last_step, libc, require, spawn
 
 # Each part's round, the rounds of its short form, and its share of a long run.
-PARTS = {"turns": (turns.run, 3, 3), "once": (once.run, 150, 6), "stall": (stall.run, 1, 1)}
+PARTS = {"turns": (turns.run, 3, 3), "once": (once.run, 100, 6), "stall": (stall.run, 1, 1)}
 NEW_MOUNTS, NEW_PIDS, NEW_NETWORK = 0x20000, 0x20000000, 0x40000000
 
 

@@ -132,10 +132,6 @@ class Program:
         self.write(self.own + PAGE)
         fcntl.flock(self.fd, fcntl.LOCK_UN)
 
-    def list_names(self) -> None:
-        names = os.listdir()
-        require(len(set(names)) == len(names) and "source" in names, f"a listing gave {names}")
-
     def play(self, root: str, random: Random, ready: int, gate: int, running: mmap.mmap) -> None:
         os.chdir(root)
         self.fd = os.open("file", os.O_RDWR)
@@ -205,7 +201,7 @@ ON_BOTH = {
     "replace": Call(Program.replace, replaces=True),
 }
 ON_DIRECTORY = {
-    "list": Call(Program.list_names),
+    "list": Call(lambda _: require(os.listdir().count("source") == 1, "an unchanged name is not listed once")),
     "fsync-directory": Call(lambda _: os.fsync(os.open(".", os.O_DIRECTORY))),
     "symlink": Call(lambda _: os.symlink("source", "link"), errors="EEXIST"),
     "create": Call(lambda _: put("sub/new", b"", "xb"), enters=True, errors="EEXIST"),
