@@ -35,6 +35,7 @@ use std::{
 };
 use tokio::{
     sync::{mpsc, watch},
+    task::coop::unconstrained,
     time::{MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -257,7 +258,8 @@ async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)
     window::release(session, None).await;
     let files = table.all();
     files.iter().for_each(|file| file.claim_is_over());
-    join_all(files.iter().map(|file| file.commit_all())).await;
+    // Under tokio's budget, each poll of all files would advance only 128 of them.
+    unconstrained(join_all(files.iter().map(|file| file.commit_all()))).await;
     core.master.committed(session, last).await;
 }
 
@@ -343,7 +345,7 @@ async fn handle_events(
     }
     let files = file_recalls.values();
     let files = files.map(|one| one.file.give_up(one.changes, one.lease));
-    join(forgotten, join_all(files)).await;
+    join(forgotten, unconstrained(join_all(files))).await;
     if file_recalls.len() >= BULK_RECALLS_MIN {
         table.awaited.notify_one();
     }
