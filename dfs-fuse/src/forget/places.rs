@@ -95,6 +95,12 @@ impl Places {
         Some((known.place.clone(), known.is_sure))
     }
 
+    /// Whether the kernel may still have a directory at an earlier place than that of the last reply.
+    pub(crate) fn is_arriving(&self, inode: InodeId) -> bool {
+        let known = self.directories.peek(&inode);
+        known.is_some_and(|known| known.place.is_some() && !known.is_sure)
+    }
+
     pub(crate) fn at(&self, place: &Place) -> Option<InodeId> {
         self.occupants.get(place).copied()
     }
@@ -288,7 +294,9 @@ impl Places {
     /// The timeout of attributes whose lease lasts for `leased`.
     pub(crate) fn timeout(&self, attr: &Attr, leased: Duration) -> Duration {
         match attr.kind == FileKind::Directory
-            && (!self.doubts.is_empty() || self.left.contains_key(&attr.inode))
+            && (!self.doubts.is_empty()
+                || self.is_arriving(attr.inode)
+                || self.left.contains_key(&attr.inode))
         {
             true => Duration::ZERO,
             false => leased,

@@ -168,7 +168,8 @@ impl Follower {
         let checks = recent
             .into_iter()
             .map(|(inode, (parent, name))| async move {
-                (!self.is_at(inode, parent, &name).await).then_some(inode)
+                let has_left = !self.is_at(inode, parent, &name).await;
+                (has_left || self.invalidator.places().is_arriving(inode)).then_some(inode)
             });
         for moved in join_all(checks).await {
             let Some(inode) = moved else { continue };
@@ -190,7 +191,16 @@ impl Follower {
                 let named = self.dfs.last_named(at, &place.1);
                 match known.or(named.filter(|inode| self.may_have_moved(*inode))) {
                     Some(next) => at = next,
-                    None => break,
+                    None => {
+                        // The old path leads nowhere once a visit has its reply.
+                        let recent = self.invalidator.places().recent(RECENT_MAX);
+                        for (inode, _) in recent {
+                            if self.invalidator.places().is_arriving(inode) {
+                                self.follow(inode, false, tour).await;
+                            }
+                        }
+                        break;
+                    }
                 }
                 // Without a lease, no recall announces the next move.
                 if self.may_have_moved(at) {

@@ -55,7 +55,7 @@ pub(crate) struct Site {
 
 /// The link to a process, which ends when this is dropped.
 pub(super) struct Visitor {
-    pid: u32,
+    invalidator: Invalidator,
     link: UnixStream,
 }
 
@@ -66,24 +66,28 @@ impl Visitor {
         command.arg0(env::args_os().next().unwrap_or_default());
         command.env(site.role.0, site.role.1).stderr(Stdio::null());
         command.stdin(theirs.try_clone()?).stdout(theirs);
-        let (started, pid) = oneshot::channel();
+        let ((started, start), registry) = (oneshot::channel(), invalidator.clone());
         thread::Builder::new().spawn(move || {
             let mut child = command.spawn()?;
             drop(command);
-            invalidator.places().visitors.insert(child.id());
-            let _ = started.send(child.id());
+            registry.places().visitors.insert(child.id());
+            let _ = started.send(());
             let ended = child.wait();
-            invalidator.places().visitors.remove(&child.id());
+            registry.places().visitors.remove(&child.id());
             ended
         })?;
         ours.set_nonblocking(true)?;
-        let (pid, link) = (
-            pid.await.map_err(io::Error::other)?,
-            UnixStream::from_std(ours)?,
-        );
-        let mut visitor = Visitor { pid, link };
+        start.await.map_err(io::Error::other)?;
+        let link = UnixStream::from_std(ours)?;
+        let mut visitor = Visitor { invalidator, link };
         visitor.send((&site.dir, &site.device)).await?;
         visitor.link.read_u8().await.map(|_| visitor)
+    }
+
+    /// One process may only be waiting for another's lookup of the same name.
+    fn are_all_blocked(&self) -> bool {
+        let all = self.invalidator.places().visitors.clone();
+        all.into_iter().all(|pid| procfs::state(pid) == Some('D'))
     }
 
     async fn send(&mut self, step: impl Serialize) -> io::Result<()> {
@@ -106,7 +110,7 @@ impl Visitor {
                     self.send(path).await?;
                 }
                 Ok(answer) => return answer.map(i32::from),
-                Err(_) if procfs::state(self.pid) == Some('D') => {}
+                Err(_) if self.are_all_blocked() => {}
                 Err(_) => continue,
             }
             if !tolerates(POLL_INTERVAL) {
