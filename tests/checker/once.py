@@ -8,7 +8,6 @@ import fcntl
 import itertools
 import mmap
 import os
-import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -27,7 +26,6 @@ PLACES = Random(0).randbytes(END).translate(bytes((1 + byte % 30) << 3 for byte 
 WRITTEN = [PLACES.translate(bytes(byte | writer for byte in range(256))) for writer in range(7)]
 PLACE_OF = bytes(byte & ~7 for byte in range(256))
 CHOSEN: list[str] = []
-MAPS_DIRECT_FILES = [int(number) for number in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 6]
 
 
 @dataclass
@@ -114,7 +112,7 @@ class Program:
         was_cut = sum(self.rules.cutters[:]) > self.rules.cutters[self.mount]
         was_cut &= not any(call.unlinks or call.replaces for call in self.rules.calls)
         fd = os.open("file", flags)
-        is_direct = flags or was_cut and MAPS_DIRECT_FILES and time.monotonic() < self.rules.began + 5
+        is_direct = flags or was_cut and system.LINUX >= [6, 6] and time.monotonic() < self.rules.began + 5
         self.scan(lambda _: os.read(fd, 2 * PAGE), is_padded=not is_direct)
         os.close(fd)
 

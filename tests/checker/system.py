@@ -4,12 +4,14 @@ import ctypes
 import errno
 import mmap
 import os
+import re
 import signal
 import time
 import traceback
 from collections.abc import Callable
 
 PAGE = mmap.PAGESIZE
+LINUX = [int(number) for number in re.findall(r"\d+", os.uname().release)[:2]]
 PUNCH_HOLE = 3
 FOUND, BROKEN = 1, 2
 LIBC = ctypes.CDLL(None, use_errno=True)

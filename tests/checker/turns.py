@@ -17,7 +17,7 @@ from shutil import rmtree
 from subprocess import PIPE, Popen
 
 from cluster import Cluster, kill
-from system import PUNCH_HOLE, Mapping, announce, copy, error_name, get, libc, put, require, send, until
+from system import LINUX, PUNCH_HOLE, Mapping, announce, copy, error_name, get, libc, put, require, send, until
 
 STEPS, USER = 600, 2000
 HERE, KEEP_SIZE, ZERO_RANGE = -100, 1, 16
@@ -76,8 +76,8 @@ class Program:
         self.mapping(slot).sync()
 
     def allocate(self, slot: int, mode: int, at: int, length: int) -> None:
-        # tmpfs cannot zero a range.
-        for step in [PUNCH_HOLE, 0] if self.is_local and mode == ZERO_RANGE else [mode]:
+        # tmpfs cannot zero a range, nor can FUSE on older kernels.
+        for step in [PUNCH_HOLE, 0] if mode == ZERO_RANGE and (self.is_local or LINUX < [5, 14]) else [mode]:
             libc("fallocate", self.files[slot], step, at, length)
 
     def describe(self, found: os.stat_result) -> object:
