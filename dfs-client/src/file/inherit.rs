@@ -21,6 +21,7 @@ impl File {
     /// Records the bytes of all later writes.
     pub(crate) fn record_writes(&self) {
         let mut state = self.state.lock();
+        state.may_be_mapped = true;
         state.records_writes = self.core.master.journal.file().is_some();
         self.record_base(&mut state);
         if state.unsent.is_some() {

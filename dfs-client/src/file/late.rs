@@ -70,7 +70,7 @@ impl File {
 
     /// Whether a mapping may have dirty pages.
     pub(crate) fn may_be_mapped(&self) -> bool {
-        self.state.lock().records_writes
+        self.state.lock().may_be_mapped
     }
 
     /// Continues after a round, unless the file must be opened at the master first.

@@ -141,6 +141,10 @@ impl File {
         } = reply?;
         self.core.attrs.learn(&answer.attr, source, self.core.now());
         self.learn(answer, source.index);
+        if writes.is_none() {
+            // The master refuses at once for as long as another client's change is pending.
+            sleep(POLL_INTERVAL).await;
+        }
         let owed = PendingWrite::of(self);
         self.note_claim(source, writes);
         self.progress.notify_waiters();

@@ -58,6 +58,8 @@ pub(in crate::file) struct State {
 
     /// The journal gets the bytes of each write (J9).
     pub(in crate::file) records_writes: bool,
+    /// A handle has asked for that, as each one does that can dirty a mapping.
+    pub(in crate::file) may_be_mapped: bool,
     /// The journal's mark of uncommitted data that a successor cannot send.
     pub(in crate::file) unsent: Option<Recorded>,
 }
@@ -123,6 +125,7 @@ impl File {
             proposed: None,
 
             records_writes: false,
+            may_be_mapped: false,
             unsent: None,
         };
         state.follow_committed();

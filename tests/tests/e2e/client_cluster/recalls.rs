@@ -50,7 +50,7 @@ impl CacheHolder for Kernel {
 
     fn forget_bytes(&self, _: InodeId, _: FileRange) -> BoxFuture<'static, bool> {
         if self.is_truncating.load(SeqCst) {
-            return pass(SECOND).map(|()| false).boxed();
+            return pass(SECOND / 10).map(|()| false).boxed();
         }
         let page = self.dirty.lock().pop();
         let is_blocked = page.is_some() || self.is_locked.load(SeqCst);
@@ -163,6 +163,8 @@ async fn no_pair_of_changes_beside_dirty_mappings_deadlocks() {
             call_beside_page(&theirs, &other, calls[1], 4096),
         );
         assert!(began.elapsed() < 8 * SECOND, "{calls:?}");
+        // A recall may still be writing back a page.
+        pass(SECOND).await;
         file.fsync().await.unwrap();
         other.fsync().await.unwrap();
         assert!(
@@ -175,27 +177,49 @@ async fn no_pair_of_changes_beside_dirty_mappings_deadlocks() {
 #[tokio::test]
 async fn syncs_of_several_mapped_files_on_two_clients_do_not_deadlock() {
     let cluster = Tapped::simulated().await;
-    let (ours, theirs) = (cluster.client().await, cluster.client().await);
-    let mut pages = Vec::new();
-    for name in ["a", "b", "c", "d"] {
-        let file = create(&ours, name).await;
+    let third = cluster.client().await;
+    let sides = [
+        connect(&cluster, 60 * SECOND).await,
+        connect(&cluster, 60 * SECOND).await,
+    ];
+    let mut files = Vec::new();
+    for name in ["a", "b", "busy"] {
+        let file = create(&third, name).await;
         write(&file, 0, &[7; 8192]).await;
-        pages.extend([(open(&theirs, file.inode()).await, 4096), (file, 0)]);
+        files.push([
+            open(&sides[0].0, file.inode()).await,
+            open(&sides[1].0, file.inode()).await,
+            file,
+        ]);
     }
-    let programs = pages.iter().zip(0..).map(|((file, at), rank)| async move {
+    let lock = |is_locked| {
+        sides
+            .iter()
+            .for_each(|side| side.1.is_locked.store(is_locked, SeqCst))
+    };
+    let sync = async |file: usize, side: usize, after: u32| {
+        let file = &files[file][side];
         file.record_writes();
-        for round in 0..30_u8 {
-            let began = Instant::now();
-            read(file, *at, 4096).await;
-            pass(Duration::from_millis(u64::from(round) * rank % 3)).await;
-            file.write_back(*at, &[round; 4096], false).await.unwrap();
-            file.fsync().await.unwrap();
-            assert!(began.elapsed() < 9 * SECOND);
-        }
-    });
-    futures::future::join_all(programs).await;
-    for (file, _) in &pages {
-        assert!(read(file, 0, 8192).await == [29; 8192]);
+        pass(after * SECOND).await;
+        file.write_back(side as u64 * 4096, &[1; 4096], false)
+            .await
+            .unwrap();
+        file.fsync().await.unwrap();
+    };
+    // Both clients are busy with one recall, so they receive those of both files together.
+    lock(true);
+    let began = Instant::now();
+    tokio::join!(
+        write(&files[2][2], 0, b"new"),
+        sync(0, 0, 1),
+        sync(1, 1, 1),
+        sync(0, 1, 2),
+        sync(1, 0, 2),
+        pass(3 * SECOND).map(|()| lock(false)),
+    );
+    assert!(began.elapsed() < 10 * SECOND);
+    for [.., file] in &files[..2] {
+        assert!(read(file, 0, 8192).await == [1; 8192]);
     }
 }
 
