@@ -222,7 +222,7 @@ pub(crate) enum Command {
     ///
     /// Fails if a change is lost, is set aside, or cannot reach the cluster.
     Sync(SyncMount),
-    /// List late changes that met newer work, and take or discard them
+    /// List late changes that were set aside, and take or discard them
     Conflicts(Conflicts),
     /// Print the manifests of the Kubernetes driver, for `kubectl apply -f -`
     ///

@@ -395,7 +395,7 @@ problems! {
     };
 
     Conflicts CONFLICTS "conflicts" { folders: String } => say(
-        "Late changes met newer work, and were set aside.",
+        "Late changes could not be applied, and were set aside.",
         format!("{folders} Run `dfs conflicts` in that folder, then take or discard each file."),
     ).private();
     ChangesSaved CHANGES_SAVED "changes_saved" { file: String, paths: Result<String, String> } => match paths {

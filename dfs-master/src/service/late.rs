@@ -203,7 +203,7 @@ impl Leader {
         if folders.is_empty() {
             folders.push((
                 self.earlier_conflicts()?,
-                "Late changes met newer work".to_owned(),
+                "Late changes were set aside".to_owned(),
             ));
         }
         let (more, named) = folders.split_at(folders.len().saturating_sub(NAMED_MAX));

@@ -174,7 +174,7 @@ pub struct Late {
     pub squash: bool,
 }
 
-/// The late changes that met newer work.
+/// The late changes that met newer work, or lost their lock.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SetAside {
     /// The number of the first one. All later steps of the request are set aside too.

@@ -42,7 +42,7 @@ fn a_writer_lists_takes_and_discards_its_files_and_sync_fails_until_then() {
     assert!(shell::ok(&line("status")).contains("/gone, /text, /unwanted"));
     let note = shell::ok(&line("status --json"));
     assert!(note.contains(kind::CONFLICTS) && note.contains("Run `dfs conflicts` in that folder"));
-    let page = page_with(&cluster, &["Late changes met newer work"]);
+    let page = page_with(&cluster, &["Late changes could not be applied"]);
     assert!(!page.contains("/unwanted") && !page.contains("dfs-conflicts"));
     let listed: serde_json::Value =
         serde_json::from_str(&shell::ok(&line("conflicts --json"))).unwrap();
