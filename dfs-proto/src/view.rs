@@ -113,3 +113,16 @@ pub struct Limits {
     /// Inodes, the directory itself included.
     pub inodes: Option<u64>,
 }
+
+impl Limits {
+    /// The use of the tighter limit in percent, rounded down. A quota is full from 100 upwards.
+    pub fn percent_used(self, bytes: u64, inodes: u64) -> u64 {
+        let percent = |used: u64, limit: Option<u64>| match limit {
+            None => 0,
+            Some(0) => u128::from(used.max(1)) * 100,
+            Some(limit) => u128::from(used) * 100 / u128::from(limit),
+        };
+        let most = percent(bytes, self.bytes).max(percent(inodes, self.inodes));
+        most.try_into().unwrap_or(u64::MAX)
+    }
+}

@@ -4,65 +4,32 @@
 //! of quotas, and not with their files.
 
 use super::parts::{badge, bar};
+use crate::space::quotas::{Quotas, fullest, percent_used};
 use dfs_host::{
     report::{Health, count, thousands},
     settings::show_bytes,
 };
 use dfs_meta::reader::QuotaRow;
-use dfs_proto::{error::FsError, id::InodeId, view::Limits};
+use dfs_proto::{error::FsError, id::InodeId};
 use maud::{Markup, html};
 
 /// `dfs quota list` shows the others.
 const QUOTAS_SHOWN: usize = 10;
-/// The rows that one view of the tables reads.
-const ROWS_PER_READ: usize = 1000;
-
-type Quotas = Vec<(InodeId, QuotaRow)>;
 
 /// The content of the section. `read` returns up to so many quotas that follow a directory.
 pub(super) fn quotas(read: impl Fn(InodeId, usize) -> Result<Quotas, FsError>) -> Markup {
     match fullest(read) {
-        Ok((_, 0)) => html! {
+        Ok(all) if all.is_empty() => html! {
             p.card.note { "No directory has a quota. " code { "dfs quota set" } " adds one." }
         },
-        Ok((shown, total)) => table(&shown, total),
+        Ok(all) => table(&all[..all.len().min(QUOTAS_SHOWN)], all.len() as u64),
         Err(error) => {
             html! { p.card.note { "The master cannot read the quotas: " (error.to_string()) "." } }
         }
     }
 }
 
-/// Returns the fullest quotas, and the number of all quotas that have a limit.
-fn fullest(
-    read: impl Fn(InodeId, usize) -> Result<Quotas, FsError>,
-) -> Result<(Quotas, u64), FsError> {
-    let (mut shown, mut total, mut after) = (Quotas::new(), 0, InodeId(0));
-    loop {
-        let mut rows = read(after, ROWS_PER_READ)?;
-        let Some((last, _)) = rows.last() else {
-            return Ok((shown, total));
-        };
-        after = *last;
-        // A row without limits only marks the subtree of a client.
-        rows.retain(|(_, row)| row.limits != Limits::default());
-        total += rows.len() as u64;
-        shown.extend(rows);
-        shown.sort_by(|a, b| fill(&b.1).total_cmp(&fill(&a.1)));
-        shown.truncate(QUOTAS_SHOWN);
-    }
-}
-
-/// The used share of the tighter limit. A quota is full from 1 upwards.
-fn fill(row: &QuotaRow) -> f64 {
-    let share = |used: u64, limit: Option<u64>| match limit {
-        None => 0.0,
-        Some(0) => used.max(1) as f64,
-        Some(limit) => used as f64 / limit as f64,
-    };
-    share(row.counted.bytes, row.limits.bytes).max(share(row.counted.inodes, row.limits.inodes))
-}
-
-fn table(shown: &Quotas, total: u64) -> Markup {
+fn table(shown: &[(InodeId, QuotaRow)], total: u64) -> Markup {
     html! {
         table.card {
             thead { tr {
@@ -73,9 +40,9 @@ fn table(shown: &Quotas, total: u64) -> Markup {
                     tr {
                         th scope="row" { "inode " (directory.0) }
                         td.state {
-                            @if fill(row) >= 1.0 { (badge(Health::Failing, "full")) }
+                            @if percent_used(row) >= 100 { (badge(Health::Failing, "full")) }
                             @else if row.counted.uncounted > 0 { (badge(Health::Weakened, "counting")) }
-                            @else { ((100.0 * fill(row)).floor()) " % used" }
+                            @else { (percent_used(row)) " % used" }
                         }
                         (usage("Bytes", row.counted.bytes, row.limits.bytes, show_bytes))
                         (usage("Files and directories", row.counted.inodes, row.limits.inodes, thousands))
@@ -86,7 +53,7 @@ fn table(shown: &Quotas, total: u64) -> Markup {
         p.legend { span {
             @if total > shown.len() as u64 { "These are the fullest " (shown.len()) " of " (count(total, "quota")) ". " }
             code { "dfs quota list" } " shows all quotas with their paths."
-            @if shown.iter().any(|(_, row)| fill(row) >= 1.0) {
+            @if shown.iter().any(|(_, row)| percent_used(row) >= 100) {
                 " A full quota rejects writes: delete files, or raise it with " code { "dfs quota set" } "."
             }
         } }
@@ -126,7 +93,11 @@ mod tests {
         let read = |after: InodeId, limit: usize| -> Result<Quotas, FsError> {
             Ok((after.0 + 1..=2500).take(limit).map(quota).collect())
         };
-        let order = fullest(read).unwrap().0.into_iter().map(|(one, _)| one.0);
+        let order = fullest(read)
+            .unwrap()
+            .into_iter()
+            .take(10)
+            .map(|(one, _)| one.0);
         let expected = [7, 1500].into_iter().chain((2492..2500).rev());
         assert_eq!(Vec::from_iter(order), Vec::from_iter(expected));
         let section = quotas(read).into_string();

@@ -18,7 +18,7 @@ use dfs_meta::history::space::SpaceChange;
 use dfs_meta::machines::{MachinesChange, events};
 use dfs_proto::service::{
     ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances,
-    LastCopies, Leave,
+    LastCopies, Leave, Occupancy,
 };
 use dfs_proto::{
     activity::Overview,
@@ -65,6 +65,10 @@ impl Admin for AdminService {
         _: Context,
     ) -> Result<Vec<(MinionId, String, dfs_proto::minion::DiskNote)>, FsError> {
         Ok(self.leader.minions.roster.lock().disk_notes())
+    }
+
+    async fn occupancy(self, _: Context) -> Result<Occupancy, FsError> {
+        quotas::occupancy(&self.leader.space).await
     }
 
     async fn lead(self, _: Context, member: u32) -> Result<(), FsError> {

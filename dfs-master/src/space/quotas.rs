@@ -6,9 +6,56 @@ use dfs_meta::{command::Act, reader::QuotaRow};
 use dfs_proto::{
     error::FsError,
     id::InodeId,
-    service::{QUOTAS_PER_ANSWER_MAX, QuotaStatus},
+    service::{Occupancy, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
     view::Limits,
 };
+use std::cmp::Reverse;
+
+/// The rows that one view of the tables reads.
+const ROWS_PER_READ: usize = 1000;
+
+/// Quotas with their directories.
+pub(crate) type Quotas = Vec<(InodeId, QuotaRow)>;
+
+/// The use of a quota's tighter limit.
+pub(crate) fn percent_used(row: &QuotaRow) -> u64 {
+    row.limits
+        .percent_used(row.counted.bytes, row.counted.inodes)
+}
+
+/// All quotas that have a limit, fullest first. `read` returns up to so many that follow a directory.
+pub(crate) fn fullest(
+    read: impl Fn(InodeId, usize) -> Result<Quotas, FsError>,
+) -> Result<Quotas, FsError> {
+    let (mut all, mut after) = (Quotas::new(), InodeId(0));
+    loop {
+        let rows = read(after, ROWS_PER_READ)?;
+        let Some((last, _)) = rows.last() else {
+            all.sort_by_cached_key(|(_, row)| Reverse((percent_used(row), row.counted.bytes)));
+            return Ok(all);
+        };
+        after = *last;
+        // A row without limits only marks the subtree of a client.
+        all.extend(
+            rows.into_iter()
+                .filter(|(_, row)| row.limits != Limits::default()),
+        );
+    }
+}
+
+/// The size of the files, and the number of full quotas.
+pub(crate) async fn occupancy(space: &SpaceState) -> Result<Occupancy, FsError> {
+    let all = space
+        .scan(|reader| fullest(|after, limit| reader.quotas(after, limit)))
+        .await?;
+    let from = |percent| all.partition_point(|(_, row)| percent_used(row) >= percent) as u64;
+    Ok(Occupancy {
+        file_bytes: space.reader.totals()?.stored,
+        quotas: all.len() as u64,
+        full_quotas: from(100),
+        nearly_full_quotas: from(Occupancy::NEARLY_FULL_PERCENT) - from(100),
+    })
+}
 
 /// Sets a quota. A small tree is counted immediately, a large one in the background.
 pub(crate) async fn set(

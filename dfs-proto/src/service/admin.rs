@@ -45,6 +45,24 @@ pub struct QuotaStatus {
     pub counting: bool,
 }
 
+/// The size of all present files, and the state of the quotas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Occupancy {
+    /// The stored bytes of one copy, without holes. Lost copies and failed disks do not change them.
+    pub file_bytes: u64,
+    /// The quotas that have a limit.
+    pub quotas: u64,
+    /// Those that have reached a limit.
+    pub full_quotas: u64,
+    /// The others that have reached [`Occupancy::NEARLY_FULL_PERCENT`].
+    pub nearly_full_quotas: u64,
+}
+
+impl Occupancy {
+    /// The use of a quota from which the status reports it.
+    pub const NEARLY_FULL_PERCENT: u64 = 90;
+}
+
 /// The maximum number of quotas in one reply.
 pub const QUOTAS_PER_ANSWER_MAX: u32 = 256;
 
@@ -297,4 +315,7 @@ pub trait Admin {
 
     /// The progress of the running off-site backup. Since revision 11.
     async fn offsite_progress() -> Result<Option<OffsiteProgress>, FsError>;
+
+    /// The size of the files, and the number of full quotas. Reads all quotas. Since revision 12.
+    async fn occupancy() -> Result<Occupancy, FsError>;
 }

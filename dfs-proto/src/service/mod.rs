@@ -25,8 +25,8 @@ mod user;
 
 pub use admin::{Admin, AdminClient, AdminRequest, AdminResponse};
 pub use admin::{
-    INODES_PER_QUESTION_MAX, POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX,
-    QuotaStatus,
+    INODES_PER_QUESTION_MAX, Occupancy, POLICIES_PER_ANSWER_MAX, PolicyStatus,
+    QUOTAS_PER_ANSWER_MAX, QuotaStatus,
 };
 pub use alarm::{Alarm, AlarmLabel};
 pub use check::{

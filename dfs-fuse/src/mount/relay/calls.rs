@@ -11,11 +11,11 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
     service::{
-        AdminClient, AdminRequest, AdminResponse, Asker, Forgotten, OffsiteProgress, PastEntries,
-        Snapshots, Status, Subject, UndoAnswer, UndoRequest, User,
+        AdminClient, AdminRequest, AdminResponse, Asker, Forgotten, Occupancy, OffsiteProgress,
+        PastEntries, Snapshots, Status, Subject, UndoAnswer, UndoRequest, User,
     },
     view::{Cookie, Listing},
-    wire::{DISKS_REVISION, GROUP_REVISION, Revised},
+    wire::{DISKS_REVISION, GROUP_REVISION, OCCUPANCY_REVISION, Revised},
 };
 use dfs_proto::{
     service::{Condition, DiffPage, DiffRequest, Erased, Erasing, Fleet, UsagePart, UsageRequest},
@@ -111,6 +111,7 @@ impl Calls {
                 Err(_) => Ok(Vec::new()),
             }),
             Call::OffsiteProgress {} => To::OffsiteProgress(self.offsite_progress(context).await),
+            Call::Occupancy {} => To::Occupancy(self.occupancy(context).await),
             Call::Condition { .. } => To::Condition(self.condition(context).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),
             Call::Usage { asker, request } => To::Usage(self.usage(context, asker, request).await),
@@ -243,6 +244,10 @@ impl Calls {
                 .offsite_progress(context)
                 .await,
         )
+    }
+
+    async fn occupancy(&self, context: Context) -> Result<Occupancy, FsError> {
+        relayed(self.require(OCCUPANCY_REVISION)?.occupancy(context).await)
     }
 
     async fn usage(

@@ -66,6 +66,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::SetPolicy { .. }
         | Call::Policies { .. }
         | Call::SnapshotSpace {}
+        | Call::Occupancy {}
         | Call::Evictions {}
         | Call::SnapshotDirectories {}
         | Call::SetSnapshotFloor { .. }

@@ -148,6 +148,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] Inspect { minion }
         [Admin] Activity {}
         [Client, Admin] SnapshotSpace {}
+        [Client, Admin] Occupancy {}
         [Client, Admin] Evictions {}
         [Admin] SnapshotDirectories {}
         [Admin] SetSnapshotFloor { bytes: 0 }
