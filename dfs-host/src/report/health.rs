@@ -1,6 +1,9 @@
 //! Summarizes cluster health as a level and one sentence, with the worst problem first.
 
-use super::text::{count, span};
+use super::{
+    problem::kind,
+    text::{count, span},
+};
 use dfs_proto::{
     extent::BLOCK_BYTES_MAX,
     minion::{DiskState, Liveness},
@@ -122,7 +125,12 @@ fn bytes(status: &Status, say: &mut dyn FnMut(Health, String)) {
         let damaged = count(status.damaged_replicas, "replica");
         say(Health::Weakened, format!("{damaged} known to be damaged"));
     }
-    if status.space.bytes_total > 0 && status.space.bytes_free == 0 {
+    if let Some(alarm) = (status.alarms.iter()).find(|one| one.label.kind == kind::READ_ONLY) {
+        say(
+            Health::Failing,
+            alarm.what.trim_end_matches('.').to_lowercase(),
+        );
+    } else if status.space.bytes_total > 0 && status.space.bytes_free == 0 {
         say(Health::Failing, "the disks are full".to_owned());
     }
 }

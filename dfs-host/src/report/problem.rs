@@ -157,7 +157,7 @@ problems! {
     ).about(name);
     MasterDiskFull MASTER_DISK_FULL "master_disk_full" { name: String } => say(
         format!("The disk of master {name} is full."),
-        "Make space on the disk with that master's data; `df -h` there shows it.",
+        "Make space on the disk with that master's data; `df -h` there shows it. Or remove files, and pass each path to `sudo dfs forget`.",
     ).about(name);
     TablesDiffer TABLES_DIFFER "tables_differ" { name: String } => say(
         format!("The tables of master {name} differ from the leader's."),

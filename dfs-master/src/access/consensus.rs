@@ -186,7 +186,20 @@ impl Consensus for ConsensusService {
 
     async fn shortage(self, _: Context) -> Result<Option<u64>, FsError> {
         self.check()?;
-        Ok(*self.member.shortage.lock())
+        Ok(self.member.room.lock().and_then(|room| room.shortage()))
+    }
+
+    async fn room(self, _: Context) -> Result<(u64, u64), FsError> {
+        self.check()?;
+        let room = *self.member.room.lock();
+        room.map(|room| (room.used(), room.bytes()))
+            .ok_or_else(|| FsError::Unavailable("the disk is not measured yet".to_owned()))
+    }
+
+    async fn try_write(self, _: Context) -> Result<(), FsError> {
+        self.check()?;
+        self.member.host.group.try_write().await;
+        Ok(())
     }
 
     async fn authority(self, _: Context, wanted: Generation) -> Result<Secret<String>, FsError> {

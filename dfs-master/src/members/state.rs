@@ -4,6 +4,7 @@ use super::fate::Fate;
 use crate::{
     folder,
     leadership::Host,
+    space::Room,
     trust::{Secrets, TrustState},
 };
 use dfs_proto::service::{LinkFault, PeerReport};
@@ -52,9 +53,9 @@ pub struct Member {
     /// The masters that the tables show as revoked.
     pub(super) revoked: Mutex<BTreeSet<IdentityId>>,
     pub(super) is_full: AtomicBool,
-    /// This follower's room, if it deserves an alarm.
-    pub(crate) shortage: Mutex<Option<u64>>,
-    /// Those of the followers, while this master leads.
+    /// The room that new rows may take.
+    pub(crate) room: Mutex<Option<Room>>,
+    /// That of the followers which deserve an alarm, while this master leads.
     pub(super) shortages: Mutex<BTreeMap<u32, u64>>,
     /// The open `Locator` links of each identity, and the time of the first.
     pub(super) watchers: Mutex<BTreeMap<IdentityId, (usize, Duration)>>,
@@ -137,7 +138,7 @@ impl Member {
             dialed: Mutex::default(),
             revoked: Mutex::default(),
             is_full: AtomicBool::new(false),
-            shortage: Mutex::default(),
+            room: Mutex::default(),
             shortages: Mutex::default(),
             watchers: Mutex::default(),
             relayed: Mutex::default(),

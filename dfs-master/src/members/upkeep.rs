@@ -174,7 +174,7 @@ impl Upkeep {
         };
         let measured = Room::of(host).map(|room| {
             reserve.measure(room);
-            *member.shortage.lock() = reserve.usable(room).shortage();
+            *member.room.lock() = Some(reserve.usable(room));
         });
         member.is_full.store(reserve.is_full(), Ordering::Relaxed);
         let resized = reserve.resized(&host.disk).await;

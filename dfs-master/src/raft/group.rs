@@ -427,6 +427,11 @@ impl Group {
         self.shared.journal.sync_time()
     }
 
+    /// Writes and syncs, so that [`Group::sync_time`] shows a hanging disk. A failure stops the log.
+    pub async fn try_write(&self) {
+        let _ = self.shared.journal.complete(Job::Trial).await;
+    }
+
     /// See [`dfs_proto::service::MemberState::digests`].
     pub fn digests(&self) -> BTreeMap<u64, u32> {
         self.shared.applied.lock().digests.clone()

@@ -56,6 +56,8 @@ pub(crate) enum Job {
     Vote(Vote),
     /// See [`Log::align`].
     Align(Place),
+    /// Saves a member's vote again, which shows whether the disk works.
+    Trial,
     /// Changes nothing.
     Sync,
 }
@@ -76,6 +78,10 @@ impl Job {
                 saved => saved,
             },
             Job::Align(applied) => log.align(*applied),
+            Job::Trial => match log.vote().filter(|_| log.votes.is_some()) {
+                Some(vote) => log.save_vote(vote),
+                None => Ok(()),
+            },
             Job::Sync => Ok(()),
         }
     }
@@ -385,7 +391,7 @@ impl Shared {
         let (last, unsynced) = (last_of(&log), log.unsynced());
         let mut state = self.state.lock();
         (state.written, state.covered) = (state.surviving(last), last);
-        state.marked &= jobs.is_empty();
+        state.marked &= jobs.iter().all(|(job, _)| matches!(job, Job::Trial));
         state.working = false;
         drop((state, log));
         if let Some(unsynced) = unsynced {

@@ -47,6 +47,11 @@ impl Room {
         })
     }
 
+    /// The pages with rows.
+    pub fn used(&self) -> u64 {
+        self.used
+    }
+
     /// The room.
     pub fn bytes(&self) -> u64 {
         self.free.saturating_add(self.reusable)

@@ -254,4 +254,10 @@ pub trait Consensus {
 
     /// A follower's room in bytes, if that is little enough for an alarm. Since revision 10.
     async fn shortage() -> Result<Option<u64>, FsError>;
+
+    /// The bytes of a master's rows, and those by which they can grow. Since revision 12.
+    async fn room() -> Result<(u64, u64), FsError>;
+
+    /// Writes to the log's disk, and syncs. Since revision 12.
+    async fn try_write() -> Result<(), FsError>;
 }

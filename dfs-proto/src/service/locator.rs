@@ -122,7 +122,7 @@ pub struct MasterStatus {
 }
 
 impl MasterStatus {
-    /// Whether it answers, and has all but the latest entries (M19).
+    /// Whether the group could write with it: it answers, has the recent entries, and its disk takes more (M19).
     pub fn keeps_up(&self) -> bool {
         self.silent_ms.is_none() && self.behind.is_none()
     }
@@ -177,12 +177,12 @@ impl GroupStatus {
         let (answering, all) = self.voters();
         match self.keeping_up().checked_sub(all / 2 + 1) {
             None if answering > all / 2 => {
-                format!("changes are delayed until {} keep up", all / 2 + 1)
+                format!("changes wait or fail until {} keep up", all / 2 + 1)
             }
             None => format!("the file system stands still until {} answer", all / 2 + 1),
             Some(0) => "one more loss stops the file system".to_owned(),
-            Some(1) => "the file system survives the loss of any one".to_owned(),
-            Some(more) => format!("the file system survives the loss of any {more}"),
+            Some(1) => "the file system survives the loss of any one master".to_owned(),
+            Some(more) => format!("the file system survives the loss of any {more} masters"),
         }
     }
 }
