@@ -38,7 +38,7 @@ pub(super) enum Step {
     GiveUp(u8, MinionId),
     /// Delete the shards that no longer count.
     Remove(Vec<(u8, MinionId)>),
-    /// A shard is missing, and no minion can take it. A narrower stripe would fit, if this lasts.
+    /// A shard is missing, or crowds another for lack of a place. A narrower stripe would fit, if this lasts.
     Narrow,
     /// No stripe of this shape meets the tolerance on the minions that stay.
     Recode,
@@ -206,8 +206,27 @@ impl<'a> Health<'a> {
         let remains = Vec::from_iter(remains.map(|shard| (shard.index, shard.minion)));
         match () {
             () if !remains.is_empty() => Step::Remove(remains),
-            () if !tolerance.is_met(shape.data, &holders(&staying)) => Step::Recode,
-            () => self.rebalance(tolerance, &staying),
+            () if tolerance.is_met(shape.data, &holders(&staying)) => {
+                self.rebalance(tolerance, &staying)
+            }
+            // A rebuilt shard stands in beside another one, and goes when its first holder returns.
+            () if self.has_silent_holder()
+                && tolerance
+                    .of_one_loss()
+                    .is_met(shape.data, &holders(&staying)) =>
+            {
+                self.without_place(tolerance)
+            }
+            () => Step::Recode,
+        }
+    }
+
+    /// The step for a shard without a proper place. Waiting helps only if the shape fits the minions that stay.
+    fn without_place(&self, tolerance: Tolerance) -> Step {
+        let stay = Vec::from_iter(self.minions.iter().filter(|one| !one.leaves));
+        match tolerance.place(self.stripe.outline.shape, &stay) {
+            Some(_) => Step::Narrow,
+            None => Step::Recode,
         }
     }
 
@@ -220,7 +239,6 @@ impl<'a> Health<'a> {
                 .iter()
                 .any(|(is, (at, _))| (*is, *at) == (standing, index))
         };
-        let mut step = Step::Nothing;
         for index in (0..shape.shards()).filter(is_lacking) {
             if left > 1 && has(index, Standing::Awaited) {
                 continue;
@@ -237,13 +255,9 @@ impl<'a> Health<'a> {
             if !to.is_empty() {
                 return Step::Rebuild { index, to, left };
             }
-            step = Step::Narrow;
+            return self.without_place(tolerance);
         }
-        let stay = Vec::from_iter(self.minions.iter().filter(|one| !one.leaves));
-        match step == Step::Narrow && tolerance.place(shape, &stay).is_none() {
-            true => Step::Recode,
-            false => step,
-        }
+        Step::Nothing
     }
 
     /// Moves a shard from the fullest holder to a clearly emptier minion, if that keeps the spread.

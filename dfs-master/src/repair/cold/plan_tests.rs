@@ -145,6 +145,37 @@ fn a_missing_shard_waits_then_moves_to_a_spare_or_narrows_the_stripe() {
     assert_eq!(step(6, |one| one.leaves = true), Step::Recode);
 }
 
+#[test]
+fn a_shard_beside_another_awaits_its_machine_if_the_stripe_survives_a_further_loss() {
+    // Each machine has two minions. The first machine's shard was rebuilt on the second.
+    let step = |data: u8, parity: u8, change: fn(&mut RepairMinion)| {
+        let hosts = u32::from(data + parity);
+        let mut all = minions((0..2 * hosts).map(|at| (at / 2, 0)));
+        all[..2].iter_mut().for_each(change);
+        let mut row = stripe(
+            StripeShape { data, parity },
+            (0..hosts).map(|at| MinionId(2 * at)),
+        );
+        row.shards.push(Shard {
+            index: 0,
+            minion: MinionId(3),
+            health: ReplicaHealth::Whole,
+        });
+        let tolerance = Tolerance::of(usize::from(parity) + 1, &all, None);
+        Health::of(&row, &all, PATIENCE, |_, _| false).step(tolerance)
+    };
+    let dead = |one: &mut RepairMinion| (one.liveness, one.silence) = (Liveness::Dead, PATIENCE);
+    let retired = |one: &mut RepairMinion| (one.liveness, one.leaves) = (Liveness::Dead, true);
+    assert_eq!(step(4, 2, dead), Step::Narrow);
+    assert_eq!(
+        step(4, 2, |one| one.liveness = Liveness::Suspect),
+        Step::Narrow
+    );
+    assert_eq!(step(4, 2, |_| ()), Step::GiveUp(0, MinionId(3)));
+    assert_eq!(step(4, 2, retired), Step::Recode);
+    assert_eq!(step(2, 1, dead), Step::Recode);
+}
+
 proptest! {
     #[test]
     fn a_placed_stripe_survives_each_promised_loss(places in prop::collection::vec(0_u32..8, 1..14), rack_size in 1_u32..5, copies in 1_usize..5) {

@@ -52,6 +52,15 @@ impl Tolerance {
         }
     }
 
+    /// The same, but for at most one loss of each kind.
+    pub(super) fn of_one_loss(self) -> Tolerance {
+        Tolerance {
+            minions: self.minions.min(1),
+            hosts: self.hosts.min(1),
+            racks: self.racks.min(1),
+        }
+    }
+
     /// Whether a stripe with `data` data shards has it, if each of these minions has another shard.
     pub(super) fn is_met(self, data: u8, holders: &[&RepairMinion]) -> bool {
         let Some(spare) = holders.len().checked_sub(data.into()) else {
