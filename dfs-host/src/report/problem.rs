@@ -171,6 +171,14 @@ problems! {
         format!("The clocks of master {name} and the leader are {} apart.", span(gap_ms)),
         "Run an NTP client on all masters, as with `sudo timedatectl set-ntp true`.",
     ).about(name);
+    ClockBehind CLOCK_BEHIND "clock_behind" { name: String, gap_ms: u64 } => say(
+        format!("The clock of master {name} is {} behind earlier changes: it is wrong now, or a clock was wrong then.", span(gap_ms)),
+        "Check it with `timedatectl`. If it is right, this note ends by itself.",
+    ).about(name);
+    LocalClockDiffers LOCAL_CLOCK_DIFFERS "local_clock_differs" { gap_ms: u64 } => say(
+        format!("The clocks of the master and this machine are {} apart. File times come from the master's.", span(gap_ms)),
+        "Run an NTP client on both, as with `sudo timedatectl set-ntp true`.",
+    );
     LeaderUnreachable LEADER_UNREACHABLE "leader_unreachable" { name: String, callers: String } => say(
         format!("The leader {name} cannot be reached by: {callers}."),
         "Check the firewall, the network, and its MTU with `ip link`. Another master relays their calls meanwhile.",
