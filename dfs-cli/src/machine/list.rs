@@ -1,6 +1,6 @@
 //! Dispatches `dfs machine`, and lists the machines and the events.
 
-use super::{maintenance, mounts, retire, upkeep};
+use super::{maintenance, retire, upkeep};
 use crate::{
     admin::{Admin, ask},
     args,
@@ -9,7 +9,7 @@ use crate::{
     text::{print, printable, table},
 };
 use chrono::NaiveDateTime;
-use dfs_host::report::machine_cells;
+use dfs_host::report::{machine_cells, mount_builds};
 use dfs_proto::{
     service::{ClusterEvent, MachineStatus, MasterRole, MountState, MountStatus},
     time::Timestamp,
@@ -45,7 +45,7 @@ async fn list(args: &args::MachineList, out: &mut dyn Write) -> Result<(), Failu
         )?,
         false => print(
             out,
-            table(headings, all.iter().map(|one| cells(one, &mounts))),
+            table(headings, all.iter().map(|one| machine_cells(one, &mounts))),
         )?,
     }
     if !args.check {
@@ -62,25 +62,6 @@ async fn list(args: &args::MachineList, out: &mut dyn Write) -> Result<(), Failu
         None => return Ok(()),
     };
     Err(Failure::Needed(printable(why.as_bytes())))
-}
-
-fn mount_builds<'a>(machine: &MachineStatus, mounts: &'a [MountStatus]) -> BTreeSet<&'a str> {
-    let own = mounts.iter().filter(|one| one.machine == machine.name);
-    own.map(mounts::build).collect()
-}
-
-/// The last cell names each build once: those of the daemons, then the other ones of the mounts.
-fn cells(one: &MachineStatus, mounts: &[MountStatus]) -> [String; 5] {
-    let [name, state, roles, hosts, _] = machine_cells(one);
-    let others = mount_builds(one, mounts)
-        .into_iter()
-        .filter(|build| !one.builds.contains(*build));
-    let builds = one
-        .builds
-        .iter()
-        .cloned()
-        .chain(others.map(|build| format!("mount {build}")));
-    [name, state, roles, hosts, Vec::from_iter(builds).join(", ")]
 }
 
 fn as_json(one: &MachineStatus, mounts: &[MountStatus]) -> Value {

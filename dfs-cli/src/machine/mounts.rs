@@ -7,6 +7,7 @@ use crate::{
     network,
     text::{print, printable, table},
 };
+use dfs_host::report::mount_build;
 use dfs_proto::{mount::Starter, service::MountStatus};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, io::Write};
@@ -46,12 +47,6 @@ fn starter(one: &MountStatus) -> Option<&'static str> {
     })
 }
 
-/// The build, which old mounts do not report.
-pub(super) fn build(one: &MountStatus) -> &str {
-    let build = Some(&*one.health.build).filter(|build| !build.is_empty());
-    build.unwrap_or("0.2.0 or earlier")
-}
-
 fn cells(one: &MountStatus) -> [String; 6] {
     let unsent = if one.health.has_unsent {
         ", with unsent changes"
@@ -64,7 +59,7 @@ fn cells(one: &MountStatus) -> [String; 6] {
         format!("{}{unsent}", one.state.word()),
         starter(one).unwrap_or("no").to_owned(),
         one.crashes.to_string(),
-        build(one).to_owned(),
+        mount_build(one).to_owned(),
     ]
 }
 

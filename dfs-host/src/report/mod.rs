@@ -16,7 +16,7 @@ pub use drain::{disk_drain_note, minion_drain_note};
 pub use eviction::evicted;
 pub use health::{Health, health, is_drained, is_full, minion_state};
 pub use last_copies::last_copies_lines;
-pub use machine::machine_cells;
+pub use machine::{machine_cells, mount_build, mount_builds};
 pub use problem::{Problem, kind};
 pub use reach::{probe_all, reach_alarm};
 pub use text::{

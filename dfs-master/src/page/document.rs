@@ -53,7 +53,7 @@ pub(super) fn document(
         (figures(status, held))
         (alarms(status))
         (machines::notes(fleet))
-        (section("Machines", machines::table(fleet)))
+        (section("Machines", machines::table(fleet, &condition.mounts)))
         (masters(&group))
         (section("Replication", replication(status, member.host.group.has_several_voters())))
         @if let Some(cold) = &condition.cold {

@@ -3,13 +3,13 @@
 use super::parts::{badge, with_commands};
 use crate::members::Member;
 use dfs_host::report::{Health, machine_cells, moment};
-use dfs_proto::service::{Fleet, Presence};
+use dfs_proto::service::{Fleet, MountStatus, Presence};
 use maud::{Markup, html};
 
 /// `dfs events` shows the earlier ones.
 const EVENTS_SHOWN: usize = 15;
 
-pub(super) fn table(fleet: &Fleet) -> Markup {
+pub(super) fn table(fleet: &Fleet, mounts: &[MountStatus]) -> Markup {
     html! {
         table.card {
             thead { tr {
@@ -17,7 +17,7 @@ pub(super) fn table(fleet: &Fleet) -> Markup {
             } }
             tbody {
                 @for one in &fleet.machines {
-                    @let [name, state, rest @ ..] = machine_cells(one);
+                    @let [name, state, rest @ ..] = machine_cells(one, mounts);
                     @let level = match (one.presence, one.away_ms) {
                         (Presence::Up | Presence::Idle, None) => Health::Well,
                         (Presence::Down, None) => Health::Failing,

@@ -94,6 +94,7 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
             "dfs: healthy",
             "Secure the cluster",
             " free of ",
+            concat!("<bdi>mount ", env!("CARGO_PKG_VERSION")),
             ">nothing<",
         ],
     );
