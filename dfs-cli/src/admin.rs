@@ -17,10 +17,11 @@ use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
     id::{InodeId, MinionId},
+    mount::SNAPDIR,
     service::{AdminClient, Condition, Fleet, GroupStatus, Hindrances, LastCopies, MachineStatus},
+    service::{Occupancy, Status, User},
     service::{POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
-    service::{Status, User},
-    wire::{Address, Client, GROUP_REVISION, Keyring, Revised, within},
+    wire::{Address, Client, GROUP_REVISION, Keyring, OCCUPANCY_REVISION, Revised, within},
     wire::{DISKS_REVISION, MACHINES_REVISION, SIZE_REVISION, TRASH_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
@@ -128,8 +129,17 @@ impl Admin {
         path: &Path,
     ) -> Result<(Admin, Place, Attr), Failure> {
         let (admin, place) = Admin::of_path(master, path).await?;
-        let attr = admin.find(&place, true).await?;
-        Ok((admin, place, attr))
+        let mut names = place.path.split(|byte| *byte == b'/');
+        let is_past = names.any(|name| name == SNAPDIR.as_bytes());
+        match admin.find(&place, true).await {
+            Err(Failure::Refused {
+                what,
+                source: FsError::NotFound,
+            }) if is_past => Err(Failure::Declined(format!(
+                "{what}: this command covers only present files, and not {SNAPDIR}"
+            ))),
+            found => Ok((admin, place, found?)),
+        }
     }
 
     /// Connects so that `place` has the meaning that it has on its mount. A mount of another
@@ -296,6 +306,16 @@ impl Admin {
         let client = self.own_link().await;
         let asked = self.call("status", client.offsite_progress(within(PAGE_TIMEOUT)));
         Ok(if_offered(asked.await)?.flatten())
+    }
+
+    /// The size of the files and the full quotas, if the leader and any relay offer them.
+    pub(crate) async fn occupancy(&self) -> Result<Option<Occupancy>, Failure> {
+        if self.relayed.is_none() && self.revision < OCCUPANCY_REVISION {
+            return Ok(None);
+        }
+        let client = self.own_link().await;
+        let asked = self.call("status", client.occupancy(within(PAGE_TIMEOUT)));
+        if_offered(asked.await)
     }
 
     /// Rejects the calls about the past for an earlier master or relay.

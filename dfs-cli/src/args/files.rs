@@ -79,9 +79,19 @@ pub(crate) enum Quota {
     /// Show the quotas that a path counts against, nearest first
     Show(Shown),
     /// List all quotas
-    List(Listing),
+    List(QuotaList),
     /// Remove a directory's quota
     Remove(Named),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QuotaList {
+    #[command(flatten)]
+    pub(crate) listing: Listing,
+
+    /// List only the quotas that have reached this share of a limit
+    #[arg(long, value_name = "PERCENT")]
+    pub(crate) above: Option<u64>,
 }
 
 #[derive(Debug, Args)]

@@ -26,7 +26,9 @@ pub(crate) use cluster::{
 };
 pub(crate) use cold::Cold;
 pub(crate) use examples::{Example, examples_of};
-pub(crate) use files::{Du, Grouping, Limit, Ls, Named, Policy, PolicySet, Quota, QuotaSet, Shown};
+pub(crate) use files::{
+    Du, Grouping, Limit, Ls, Named, Policy, PolicySet, Quota, QuotaList, QuotaSet, Shown,
+};
 pub(crate) use history::{
     CloneTree, Diff, History, Snapshot, SnapshotCreate, SnapshotRemove, Undo,
 };

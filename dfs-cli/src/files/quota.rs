@@ -72,10 +72,11 @@ async fn show(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
     print(&quotas, out)
 }
 
-async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
-    let admin = Admin::of(&args.master).await?;
-    let quotas = admin.quotas().await?;
-    match args.json {
+async fn list(args: &args::QuotaList, out: &mut dyn Write) -> Result<(), Failure> {
+    let admin = Admin::of(&args.listing.master).await?;
+    let mut quotas = admin.quotas().await?;
+    quotas.retain(|one| one.limits.percent_used(one.bytes, one.inodes) >= args.above.unwrap_or(0));
+    match args.listing.json {
         true => text::print(out, quotas.iter().map(as_json).collect::<Value>()),
         false => print(&quotas, out),
     }

@@ -31,10 +31,11 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
             ..
         } = condition;
         let snapshots = Summary::of(admin, named, offsite).await?;
+        let occupancy = admin.occupancy().await?;
         let group = admin.group().await?.unwrap_or_default();
-        Ok((status, fleet, (snapshots, cold), group))
+        Ok((status, fleet, (snapshots, cold, occupancy), group))
     };
-    let (admin, (status, fleet, (snapshots, cold), group)) =
+    let (admin, (status, fleet, (snapshots, cold, occupancy), group)) =
         Admin::inquire(&args.master, questions).await?;
     let (health, sentence) = health(&status, &fleet);
     let text = match args.json {
@@ -43,13 +44,13 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
             (&group, &fleet),
             health,
             &sentence,
-            (snapshots.as_ref(), cold.as_ref()),
+            (snapshots.as_ref(), cold.as_ref(), occupancy),
         ),
         false => page::render(
             &status,
             (&group, &fleet),
             &admin.address.to_string(),
-            (snapshots.as_ref(), cold.as_ref()),
+            (snapshots.as_ref(), cold.as_ref(), occupancy),
             args.details,
         ),
     };

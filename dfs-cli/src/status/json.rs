@@ -1,9 +1,10 @@
 //! Renders the cluster status as JSON. Keys are never renamed. Ids that may exceed 2^53 are
 //! strings, because some JSON parsers round larger numbers.
 
+use super::page::Contents;
 use crate::history::space::Summary;
 use dfs_host::report::{Health, minion_state};
-use dfs_proto::service::{Alarm, ColdStatus, Fleet};
+use dfs_proto::service::{Alarm, Fleet, Occupancy};
 use dfs_proto::{
     log::StandbyStatus,
     minion::DiskState,
@@ -17,7 +18,7 @@ pub(crate) fn render(
     (group, fleet): (&GroupStatus, &Fleet),
     health: Health,
     sentence: &str,
-    (snapshots, cold): (Option<&Summary>, Option<&ColdStatus>),
+    (snapshots, cold, occupancy): Contents<'_>,
 ) -> String {
     let advice = |one: &Alarm| {
         let (kind, subject) = one.key();
@@ -35,9 +36,11 @@ pub(crate) fn render(
         "space": {
             "bytes_total": status.space.bytes_total,
             "bytes_free": status.space.bytes_free,
+            "file_bytes": occupancy.map(|all| all.file_bytes),
             "inodes_used": status.space.inodes_used,
             "inodes_free": status.space.inodes_free,
         },
+        "quotas": occupancy.map(quotas),
         "snapshots": snapshots.map(Summary::json),
         "offsite": snapshots.and_then(Summary::offsite_json),
         "cold": cold.map(crate::files::cold::json),
@@ -87,6 +90,10 @@ pub(crate) fn masters(group: &GroupStatus) -> Value {
         })
     });
     masters.collect()
+}
+
+fn quotas(all: Occupancy) -> Value {
+    json!({ "all": all.quotas, "full": all.full_quotas, "nearly_full": all.nearly_full_quotas })
 }
 
 fn security(security: &Security) -> Value {
@@ -178,7 +185,7 @@ mod tests {
             (&GroupStatus::default(), &Fleet::default()),
             health,
             &sentence,
-            (None, None),
+            (None, None, None),
         );
         let value: Value = serde_json::from_str(&text).expect("is JSON");
         assert_eq!(value["health"], "healthy");

@@ -12,19 +12,26 @@ use dfs_host::{
 use dfs_proto::service::Alarm;
 use dfs_proto::{
     log::StandbyStatus,
-    service::{ColdStatus, Fleet, GroupStatus, MinionStatus, Status},
+    service::{ColdStatus, Fleet, GroupStatus, MinionStatus, Occupancy, Status},
 };
 use std::{collections::BTreeSet, fmt::Write};
 
 /// The notes that the page of a healthy cluster has room for.
 const NOTES_MAX: usize = 3;
 
+/// The figures that an earlier master or a limited client lacks.
+pub(super) type Contents<'a> = (
+    Option<&'a Summary>,
+    Option<&'a ColdStatus>,
+    Option<Occupancy>,
+);
+
 /// The whole page. Without details, only a cluster that needs attention gets tables.
 pub(crate) fn render(
     status: &Status,
     (group, fleet): (&GroupStatus, &Fleet),
     address: &str,
-    space: (Option<&Summary>, Option<&ColdStatus>),
+    space: Contents<'_>,
     has_details: bool,
 ) -> String {
     let (health, sentence) = health(status, fleet);
@@ -81,13 +88,13 @@ fn brief(
     status: &Status,
     (group, fleet): (&GroupStatus, &Fleet),
     address: &str,
-    (snapshots, cold): (Option<&Summary>, Option<&ColdStatus>),
+    (snapshots, cold, occupancy): Contents<'_>,
 ) -> String {
     let space = &status.space;
     let mut text = format!(
         "space     {} used, {} free of {}\n\
          files     {} including directories; new data is stored {}\n",
-        show_bytes(space.bytes_total.saturating_sub(space.bytes_free)),
+        show_bytes(used(status, occupancy)),
         show_bytes(space.bytes_free),
         show_bytes(space.bytes_total),
         thousands(space.inodes_used),
@@ -96,6 +103,7 @@ fn brief(
     let cold = cold.filter(|cold| !cold.shapes.is_empty() || cold.due_bytes > 0);
     text.extend(cold.map(|cold| format!("cold      {}\n", cold_line(cold, status))));
     text.extend(snapshots.map(|snapshots| snapshots.lines(false)));
+    text.extend(occupancy.and_then(quotas_line));
     let hosts = BTreeSet::from_iter(status.minions.iter().map(|one| &one.host));
     let draining = match status.minions.iter().filter(|one| one.drains).count() {
         0 => String::new(),
@@ -116,14 +124,15 @@ fn summary(
     status: &Status,
     group: &GroupStatus,
     address: &str,
-    (snapshots, cold): (Option<&Summary>, Option<&ColdStatus>),
+    (snapshots, cold, occupancy): Contents<'_>,
 ) -> String {
     let snapshots = snapshots.map(|all| all.lines(true)).unwrap_or_default();
     let cold = cold
         .map(|cold| format!("cold      {}\n", cold_line(cold, status)))
         .unwrap_or_default();
     let space = &status.space;
-    let used = space.bytes_total.saturating_sub(space.bytes_free);
+    let used = used(status, occupancy);
+    let quotas = occupancy.and_then(quotas_line).unwrap_or_default();
     let (last, applied, synced) = status.log;
     let page = status.page.as_deref().map(page_line).unwrap_or_default();
     let (logs, margin) = match group.voters().1 {
@@ -138,7 +147,7 @@ fn summary(
     };
     format!(
         "space     {} used, {} free of {} (as files; every byte is kept {})\n\
-         {cold}{snapshots}files     {}\n\
+         {cold}{snapshots}{quotas}files     {}\n\
          copies    {} of each new block, at least {}; names, and files up to 4 KiB, are in the \
          {logs}\n\
          master    {address}, up {}, build {}, log {last} (applied {applied}, synced {synced})\n\
@@ -154,6 +163,22 @@ fn summary(
         status.build,
         status.filesystem,
     )
+}
+
+/// The bytes of the files. The figure of `df` is only a substitute, because it falls with each lost copy.
+fn used(Status { space, .. }: &Status, occupancy: Option<Occupancy>) -> u64 {
+    let taken = space.bytes_total.saturating_sub(space.bytes_free);
+    occupancy.map_or(taken, |all| all.file_bytes)
+}
+
+/// The line about quotas, if any is full or nearly so.
+fn quotas_line(all: Occupancy) -> Option<String> {
+    let percent = Occupancy::NEARLY_FULL_PERCENT;
+    let [number, full, nearly] =
+        [all.quotas, all.full_quotas, all.nearly_full_quotas].map(thousands);
+    (all.full_quotas > 0 || all.nearly_full_quotas > 0).then(|| format!(
+        "quotas    {number}; {full} full, {nearly} more above {percent} %: `sudo dfs quota list --above {percent}`\n"
+    ))
 }
 
 fn page_line(url: &str) -> String {
@@ -375,7 +400,7 @@ mod tests {
             status,
             (&group, fleet),
             "10.0.0.9:7400",
-            (None, None),
+            (None, None, None),
             has_details,
         )
     }

@@ -21,6 +21,18 @@ mod as_root {
     }
 
     #[test]
+    fn status_has_the_bytes_of_the_files_and_counts_full_quotas() {
+        run(
+            r#"mkdir full near far; put 1 full/f; put 90 near/f; put 89 far/f; sync .
+            dfs quota set far --bytes 100B; [[ $(dfs status) != *'dfs quota'* ]]
+            dfs quota set near --bytes 100B; dfs quota set full --inodes 2
+            says ' 180 B used' dfs status; says '"file_bytes": 180,' dfs status --json
+            for form in '' --details; do says '3; 1 full, 1 more above 90 %' dfs status $form; done
+            [ "$(dfs quota list --above 90 | grep -o '/.*' | sort | xargs)" = '/full /near' ]"#,
+        );
+    }
+
+    #[test]
     fn du_counts_each_stored_byte_once() {
         run(
             r#"mkdir -p a/deep b holes; put 100 a/deep/f; ln a/deep/f a/again; put 300 b/f; chown 4711 b/f
@@ -30,7 +42,8 @@ mod as_root {
             is '1.00 GiB 1 1 .,1.00 GiB 1 1 (total)' dfs du holes --apparent-size
             is '300 B 1 1 .,300 B 1 1 (total)' dfs du link; is '300 B 1 0 f,300 B 1 0 (total)' dfs du b/f
             mkdir -p odd/$'\e[2J\n\xff'; [ $(dfs du odd | wc -l) = 4 ]; [[ $(dfs du odd) != *$'\e'* ]]; says xff dfs du odd --json
-            put 3000000 odd/new; says '"bytes": 3000401' dfs du --json; fails missing dfs du missing"#,
+            put 3000000 odd/new; says '"bytes": 3000401' dfs du --json; fails missing dfs du missing
+            dfs snapshot create old; fails 'only present files' dfs du .snapshot/old"#,
         );
     }
 
