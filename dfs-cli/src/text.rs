@@ -13,9 +13,24 @@ pub(crate) fn print(out: &mut dyn io::Write, shown: impl Display) -> Result<(), 
     writeln!(out, "{shown:#}").map_err(machine("print"))
 }
 
-/// A name for JSON, which has its own escapes. Only a name that is no UTF-8 is escaped before.
+/// A name for JSON, which has its own escapes. Only a name that is no UTF-8, or that could pass for
+/// such a one, is escaped before. A result is thus escaped exactly if it has one of `\x80` to `\xff`.
 pub(crate) fn verbatim(bytes: &[u8]) -> String {
-    std::str::from_utf8(bytes).map_or_else(|_| printable(bytes), str::to_owned)
+    let is_escape = |part: &[u8]| {
+        matches!(
+            part,
+            [
+                b'\\',
+                b'x',
+                b'8' | b'9' | b'a'..=b'f',
+                b'0'..=b'9' | b'a'..=b'f',
+            ]
+        )
+    };
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !bytes.windows(4).any(is_escape) => text.to_owned(),
+        _ => bytes.escape_ascii().to_string(),
+    }
 }
 
 /// A text table whose columns fit their contents. Numeric columns are right-aligned, except the
@@ -97,5 +112,13 @@ mod tests {
             table.render(),
             "NAME      SIZE  ON\na          5 B  1, 2\nlonger  12 MiB  3\n"
         );
+    }
+
+    #[test]
+    fn different_names_differ_in_json() {
+        assert_eq!(verbatim(b"\xff"), r"\xff");
+        assert_eq!(verbatim(br"\xff"), r"\\xff");
+        assert_eq!(verbatim(br"\\xff"), r"\\\\xff");
+        assert_eq!(verbatim(br"a\x2db.mount"), r"a\x2db.mount");
     }
 }
