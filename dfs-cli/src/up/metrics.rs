@@ -36,7 +36,10 @@ impl Plan {
         let plan = match option {
             Some(named) => Plan::new(cluster, named.as_ref())?,
             None if cluster.is_started() => {
-                let saved = fs::read_to_string(&file).ok();
+                let saved = match fs::read_to_string(&file) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => None,
+                    read => Some(read.map_err(machine(format!("read {}", file.display())))?),
+                };
                 let page = saved.and_then(|line| line.trim().parse().ok());
                 return Ok(Plan {
                     page,

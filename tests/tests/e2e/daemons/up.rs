@@ -144,6 +144,7 @@ mod as_root {
             test $(grep -c '/metrics (' hints) = 3
             test $(ss -Htln | wc -l) = 3; grep text dfs/file
             crash "$DATA"/run/master.pid
+            chmod 0 "$DATA"/run/metrics; refuses run/metrics up; chmod 600 "$DATA"/run/metrics
             dfs up | grep -F http://127.0.0.1:8000/; test $(ss -Htln | wc -l) = 3
             dfs down; test -z "$(dfs up | grep http)"; test -z "$(ss -Htln)"
             dfs down --wipe; test ! -e "$DATA""#;
