@@ -46,6 +46,8 @@ pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(),
     } in entries
     {
         let (size, slash) = match attr.kind {
+            // Its last snapshot may fall within the `rm -r`, and have only a rest of the names.
+            FileKind::Directory if removed.is_some() => ("-".to_owned(), "/"),
             FileKind::Directory => (count(attr.size, "name"), "/"),
             _ => (show_bytes(attr.size), ""),
         };

@@ -50,7 +50,10 @@ fn a_removed_tree_returns_from_automatic_snapshots() {
     wait::until(PATIENCE, "a snapshot", || {
         holds(&cluster, "says 'present state' dfs snapshot list")
     });
-    run(&cluster, "rm -rf tree; sync .; says tree/ dfs history");
+    run(
+        &cluster,
+        "rm -rf tree; sync .; says '-     tree/' dfs history",
+    );
     assert!(!cluster.mounts[1].path().join("tree").exists());
     run(
         &cluster,
