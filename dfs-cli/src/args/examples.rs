@@ -110,7 +110,7 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "dfs status --check --json",
         "Report to a monitoring script.",
     ),
-    ("dfs top --json", "Print the activity as JSON lines."),
+    ("sudo dfs top --json", "Print the activity as JSON lines."),
     (
         "dfs ls --master 10.0.0.1:7400 /projects",
         "List a directory without a mount.",
@@ -137,11 +137,11 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "List the names that were removed from a directory.",
     ),
     (
-        "dfs snapshot space",
+        "sudo dfs snapshot space",
         "Find the directories whose old contents take the most space.",
     ),
     (
-        "dfs snapshot keep 60m,24h,14d",
+        "sudo dfs snapshot keep 60m,24h,14d",
         "Keep an hour of minutes, a day of hours and two weeks of days.",
     ),
     (
@@ -149,35 +149,35 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "Free the space of a removed directory.",
     ),
     (
-        "dfs check --quick",
+        "sudo dfs check --quick",
         "Find missing replicas without reading data.",
     ),
     (
-        "dfs check --repair",
+        "sudo dfs check --repair",
         "Verify all data, and repair the faults.",
     ),
     (
-        "dfs quota set /mnt/dfs/projects --bytes 100GiB",
+        "sudo dfs quota set /mnt/dfs/projects --bytes 100GiB",
         "Limit a directory tree.",
     ),
     (
-        "dfs policy set /mnt/dfs/scratch --copies 1",
+        "sudo dfs policy set /mnt/dfs/scratch --copies 1",
         "Store temporary files only once.",
     ),
     (
-        "dfs minion drain 3 --wait",
+        "sudo dfs minion drain 3 --wait",
         "Move all replicas off minion 3.",
     ),
     (
-        "dfs minion remove 3",
+        "sudo dfs minion remove 3",
         "Remove minion 3 once it is drained and stopped.",
     ),
     (
-        "dfs backup /var/backups/dfs-metadata",
+        "sudo dfs backup /var/backups/dfs-metadata",
         "Save the metadata while the cluster runs.",
     ),
     (
-        "dfs restore /var/backups/dfs-metadata --data /srv/master --authority /root/dfs-authority",
+        "sudo dfs restore /var/backups/dfs-metadata --data /srv/master --authority /root/dfs-authority",
         "Create a new data folder for the master.",
     ),
     (
@@ -348,18 +348,24 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "dfs quota show /mnt/dfs/projects/web",
         "Show the quotas that limit a path.",
     ),
-    ("dfs quota list --json", "List all quotas for a script."),
     (
-        "dfs quota remove /mnt/dfs/projects",
+        "sudo dfs quota list --above 90 --json",
+        "List the nearly full quotas for a script.",
+    ),
+    (
+        "sudo dfs quota remove /mnt/dfs/projects",
         "Lift a directory's limits.",
     ),
     (
         "dfs policy show /mnt/dfs/scratch/job",
         "Show the policy that applies to a path.",
     ),
-    ("dfs policy list", "List the directories with a policy."),
     (
-        "dfs policy remove /mnt/dfs/scratch",
+        "sudo dfs policy list",
+        "List the directories with a policy.",
+    ),
+    (
+        "sudo dfs policy remove /mnt/dfs/scratch",
         "Return to the parent's policy.",
     ),
     (
@@ -374,7 +380,7 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "sudo dfs cold rack-losses 1",
         "Allow wider stripes that survive the loss of one rack.",
     ),
-    ("dfs minion undrain 3", "Return minion 3 to service."),
+    ("sudo dfs minion undrain 3", "Return minion 3 to service."),
     (
         "dfs-master --check-config /etc/dfs/master.toml",
         "Check the settings before a restart.",
