@@ -1,16 +1,20 @@
 //! Lists the master's metrics. The cluster's figures have the same source as `dfs status`.
 
-use crate::{leader::Leader, members::Member};
+use crate::{leader::Leader, members::Member, space::quotas::fullest};
 use dfs_host::{
     monitor::Scrape,
     report::{Health, health},
 };
+use dfs_meta::reader::QuotaRow;
 use dfs_proto::{
     error::FsError,
     minion::Liveness,
     service::{Alarm, ColdStatus, Condition, MasterStatus, MinionStatus, ShapeStatus, Status},
 };
 use std::{collections::BTreeMap, sync::atomic::Ordering};
+
+/// Only this many quotas get series, the fullest first.
+const QUOTAS_MAX: usize = 1000;
 
 /// Adds the metrics that every master has.
 pub(super) fn member(member: &Member, scrape: &mut Scrape<'_>) {
@@ -63,11 +67,12 @@ pub(super) fn member(member: &Member, scrape: &mut Scrape<'_>) {
     );
 }
 
-/// Adds the leader's metrics. The cost grows with the minions, but not with files or sessions.
+/// Adds the leader's metrics. The cost grows with the minions and quotas, but not with files or sessions.
 pub(super) fn leader(leader: &Leader, condition: Option<Condition>, scrape: &mut Scrape<'_>) {
     requests(leader, scrape);
     sessions(leader, scrape);
     snapshots(leader, scrape);
+    quotas(leader, scrape);
     let read_only = u32::from(leader.space.reserve.lock().read_only());
     scrape.gauge(
         "dfs_master_read_only",
@@ -205,6 +210,36 @@ fn snapshots(leader: &Leader, scrape: &mut Scrape<'_>) {
         "dfs_master_snapshot_evicted_bytes_total",
         "File bytes that were evicted from the snapshots.",
         space.evicted_bytes,
+    );
+}
+
+fn quotas(leader: &Leader, scrape: &mut Scrape<'_>) {
+    let all = fullest(|after, limit| leader.reader.quotas(after, limit)).unwrap_or_default();
+    let mut by_quota = |name: &str, help: &str, value: fn(&QuotaRow) -> Option<u64>| {
+        let shown = all.iter().take(QUOTAS_MAX);
+        let series =
+            shown.filter_map(|(inode, row)| Some(([("inode", inode.0)], value(row)? as f64)));
+        scrape.gauges(name, help, series);
+    };
+    by_quota(
+        "dfs_master_quota_used_bytes",
+        "Bytes that count in the quota.",
+        |row| Some(row.counted.bytes),
+    );
+    by_quota(
+        "dfs_master_quota_limit_bytes",
+        "The quota's limit on bytes.",
+        |row| row.limits.bytes,
+    );
+    by_quota(
+        "dfs_master_quota_used_inodes",
+        "Inodes that count in the quota.",
+        |row| Some(row.counted.inodes),
+    );
+    by_quota(
+        "dfs_master_quota_limit_inodes",
+        "The quota's limit on inodes.",
+        |row| row.limits.inodes,
     );
 }
 
