@@ -126,7 +126,15 @@ async fn bind(settings: &Settings, socket: Option<Address>) -> Result<Vec<Listen
     let mut listeners = vec![Listener::bind(&settings.listen.parse()?).await?];
     let in_memory = matches!(listeners[0].address(), Address::Memory(_));
     if let Some(socket) = socket.filter(|socket| !in_memory && *socket != listeners[0].address()) {
-        listeners.push(Listener::bind(&socket).await?);
+        match Listener::bind(&socket).await {
+            // A full minion must start, to serve its blocks and to remove some.
+            Err(error) if crate::store::is_full(&error.why) => {
+                tracing::warn!(
+                    "the disk has no space for {socket}; only TCP is served until a restart"
+                );
+            }
+            bound => listeners.push(bound?),
+        }
     }
     Ok(listeners)
 }
