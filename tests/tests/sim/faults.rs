@@ -480,6 +480,8 @@ impl Faults {
 
     fn step_clock(&mut self, place: Place) {
         let by = i64::try_from(below(7_200_000)).expect("small") - 3_600_000;
+        // Up to an hour, two days or a year.
+        let by = by * [1, 48, 8760][usize::try_from(by.rem_euclid(3)).expect("small")];
         self.world.machine(place).clock.step(by);
         tracing::info!(target: "sim", ?place, by, "clock skewed");
         let length = ms(20_000);
