@@ -58,7 +58,9 @@ class Cluster:
 
     def up(self) -> None:
         """Starts each master and minion that is not running."""
-        self.dfs("up", f"{self.folder}/up", "--no-mount", f"--data={self.folder}/data", f"--masters={self.masters}")
+        # Version 0.4.0 always mounts.
+        bare = ["--no-mount"] * ("--no-mount" in self.dfs("up", "--help"))
+        self.dfs("up", f"{self.folder}/up", *bare, f"--data={self.folder}/data", f"--masters={self.masters}")
 
     def addresses(self) -> str:
         return "--master=" + ",".join(file.read_text().split()[0] for file in self.folder.glob("data/master*/address"))
