@@ -7,7 +7,7 @@ use dfs_proto::session::LockKind::{self, Exclusive, Shared};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicU64,
-    Ordering::{AcqRel, Acquire, Relaxed, Release},
+    Ordering::{AcqRel, Acquire, Relaxed},
 };
 
 /// Locks and unlocks once to get the delegation, then takes locks that the master has not seen.
@@ -102,12 +102,11 @@ impl Witness {
     }
 }
 
-/// Locks and unlocks random ranges until `stop` is set. Returns the number of locks acquired.
-fn lock_at_random(path: &Path, seed: u64, witness: &Witness, stop: &AtomicBool) -> u64 {
+/// Locks and unlocks random ranges until `stop` is set, and counts the locks in `had`.
+fn lock_at_random(path: &Path, seed: u64, witness: &Witness, stop: &AtomicBool, had: &AtomicU64) {
     kernel::unshare_descriptors().expect("a table of its own");
     let mut random = StdRng::seed_from_u64(seed);
     let mut file = open(path);
-    let mut locked = 0;
     while !stop.load(Acquire) {
         // Random sleeps occasionally leave one thread locking alone.
         if random.random_ratio(1, 60) {
@@ -132,7 +131,7 @@ fn lock_at_random(path: &Path, seed: u64, witness: &Witness, stop: &AtomicBool) 
             assert_eq!(error.raw_os_error(), Some(libc::EAGAIN), "{error}");
             continue;
         }
-        locked += 1;
+        had.fetch_add(1, Relaxed);
         witness.take(range, kind);
         if random.random_ratio(1, 8) {
             std::thread::yield_now();
@@ -140,7 +139,6 @@ fn lock_at_random(path: &Path, seed: u64, witness: &Witness, stop: &AtomicBool) 
         witness.give_back(range, kind);
         set(&file, UNLOCKED, range.0, range.1).expect("held");
     }
-    locked
 }
 
 #[test]
@@ -152,22 +150,22 @@ fn mutual_exclusion_holds_while_the_delegation_moves() {
     let had: [AtomicU64; 4] = Default::default();
     let lasts = Duration::from_secs(if long() { 60 } else { 4 });
     std::thread::scope(|scope| {
+        let _ends = wait::Ends(&stop);
         for (n, had) in had.iter().enumerate() {
             let (path, witness, stop) = (&paths[n % 2], &witness, &stop);
-            scope.spawn(move || {
-                let locked = lock_at_random(path, n as u64, witness, stop);
-                had.store(locked, Relaxed);
-            });
+            scope.spawn(move || lock_at_random(path, n as u64, witness, stop, had));
         }
         for _ in 0..if long() { 10 } else { 1 } {
             wait::last(lasts / if long() { 20 } else { 2 });
             cluster.restart_master();
         }
+        let before = had.each_ref().map(|had| had.load(Relaxed));
         wait::last(lasts / 2);
-        stop.store(true, Release);
+        wait::until(SOON, "20 more locks of each thread", || {
+            std::iter::zip(&had, before).all(|(had, before)| had.load(Relaxed) > before + 20)
+        });
     });
     let had = had.map(|had| had.load(Relaxed));
-    assert!(had.iter().all(|had| *had > 20), "{had:?}");
     println!("had locks {had:?} times");
     cluster.end();
 }
