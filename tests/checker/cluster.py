@@ -109,6 +109,6 @@ class Cluster:
 
     def abort(self) -> None:
         """Aborts the connections, because no signal ends the processes of a hung mount."""
-        for point in self.mounts * self.is_own:
+        for point in [*self.mounts, f"{self.folder}/up"] * self.is_own:
             with suppress(OSError):
                 libc("umount2", point, MNT_FORCE | MNT_DETACH)
