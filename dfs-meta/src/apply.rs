@@ -22,6 +22,7 @@ use crate::{
     reader::Reader,
     replies::{self, Admission},
     tables::{
+        level,
         rows::{
             BoundedRow, ChaptersRow, EpochTimesRow, EpochsRow, FilesystemRow, InodeRow,
             KeyNumberRow, NumbersRow, RecoveredRow, ReservedInodesRow,
@@ -201,7 +202,7 @@ impl Reader {
 fn apply_one(draft: &mut Draft, index: u64, command: &Command) -> Result<Outcome, FsError> {
     let now = command.now;
     draft.transact(|txn| {
-        txn.set_time(now);
+        txn.set_time(now, level::has(txn, Level::WRONG_CLOCKS)?);
         let outcome = match &command.act {
             Act::Change {
                 ticket,

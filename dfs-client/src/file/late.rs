@@ -29,8 +29,9 @@ impl File {
     pub(super) fn note_committing(&self, commit: &FileCommit, upto: u64) {
         let mut state = self.state.lock();
         if !self.is_late(&state) {
-            state.base.stamp.committing = Some(commit.mtime.max(state.committed.attr.ctime));
-            state.base.stamp.commits_all = commit.mtime > state.committed.attr.ctime
+            let ctime = state.committed.attr.ctime;
+            state.base.stamp.committing = Some(ctime.changed(commit.mtime, commit.mtime));
+            state.base.stamp.commits_all = commit.mtime > ctime
                 && state.buffer.dirty_bytes() == 0
                 && state
                     .buffer

@@ -16,7 +16,7 @@ use dfs_proto::{
 const PERMISSIONS: u16 = 0o0777;
 
 fn touch(attr: &mut Attr, time: Timestamp) {
-    attr.ctime = attr.ctime.max(time);
+    attr.ctime = attr.ctime.changed(time, time);
 }
 
 fn modify(attr: &mut Attr, time: Timestamp) {

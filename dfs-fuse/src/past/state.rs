@@ -135,18 +135,17 @@ impl Past {
             Some(number) => number,
             None => {
                 let all = self.snapshots(&Visitor::root(), base).await?;
-                let is_meant = |one: &&PastDirectory| match is_snapshot_time(at.as_bytes()) {
-                    true => snapshot_time(one.time) <= *at,
-                    false => one
-                        .names
+                let is_named = |one: &&PastDirectory| {
+                    one.names
                         .iter()
-                        .any(|name| name.as_bytes() == at.as_bytes()),
+                        .any(|name| name.as_bytes() == at.as_bytes())
+                };
+                let found = match is_snapshot_time(at.as_bytes()) {
+                    true => dfs_proto::time::as_of(&all, at, |one| snapshot_time(one.time)),
+                    false => all.iter().rfind(is_named),
                 };
                 let why = format!("no snapshot matches {at:?}; `dfs snapshot list` shows them");
-                all.iter()
-                    .rfind(is_meant)
-                    .ok_or(FsError::NotInSnapshot(why))?
-                    .snapshot
+                found.ok_or(FsError::NotInSnapshot(why))?.snapshot
             }
         };
         self.whole.get_or_init(|| self.pins.hold(snapshot, None));

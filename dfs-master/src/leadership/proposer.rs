@@ -1,6 +1,6 @@
 //! Batches proposed commands into log entries (group commit).
 //!
-//! One task timestamps commands in log order, so timestamps never decrease along the log. While
+//! One task timestamps commands in log order, so only a wrong clock makes them decrease. While
 //! earlier entries are in flight, new commands collect in the next entry and share one submission
 //! and one sync.
 
@@ -30,9 +30,6 @@ const WAITING_MAX: usize = 8192;
 const ENTRIES_MAX: usize = 8;
 /// Maximum wait for an outcome or a queue slot.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A time of an earlier leader that lies further ahead came from a wrong clock, and is not continued.
-const INHERITED_LEAD_MAX_NANOS: i128 = 2 * 3600 * 1_000_000_000;
 
 /// A proposal's log index and outcome.
 pub type Proposed = Result<(u64, Outcome), FsError>;
@@ -86,8 +83,8 @@ impl Proposal {
     }
 }
 
-/// The clock for command timestamps, which never goes back. If the wall clock is set back, this one
-/// runs at half speed until they meet, so delays still expire.
+/// The clock for command timestamps. If the wall clock is set back by up to two hours, this one
+/// runs at half speed until they meet, so delays still expire. It follows a larger step at once.
 #[derive(Debug, Default)]
 struct CommandClock {
     latest: Timestamp,
@@ -99,6 +96,9 @@ impl CommandClock {
         let gone = monotonic.saturating_sub(self.at) / 2;
         let gone = i128::try_from(gone.as_nanos()).unwrap_or(0);
         self.latest = wall.max(Timestamp::from_nanos(self.latest.as_nanos() + gone));
+        if self.latest.is_far_after(wall) {
+            self.latest = wall;
+        }
         self.at = monotonic;
         self.latest
     }
@@ -127,13 +127,8 @@ impl Proposer {
         latest: Timestamp,
     ) -> Proposer {
         let (waiting, proposals) = mpsc::channel(WAITING_MAX);
-        let lead = latest.as_nanos() - clock.wall().as_nanos();
         let time = Arc::new(Mutex::new(CommandClock {
-            latest: if lead < INHERITED_LEAD_MAX_NANOS {
-                latest
-            } else {
-                Timestamp::default()
-            },
+            latest,
             at: clock.monotonic(),
         }));
         let proposer = Proposer {
@@ -288,5 +283,7 @@ mod tests {
         );
         assert_eq!(now(1022, 27), Timestamp::from_nanos(1_610_500_000_000));
         assert_eq!(now(3000, 28), at(3000));
+        assert_eq!(now(90_000, 29), at(90_000));
+        assert_eq!(now(3002, 30), at(3002), "a time far ahead binds nothing");
     }
 }

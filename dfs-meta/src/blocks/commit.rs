@@ -97,7 +97,7 @@ pub fn file(
     }
     crate::blocks::truncate::drop_privileges(txn, inode, &mut row, commit.kill_privileges)?;
     // The client's estimate of the master's time may be ahead.
-    row.modify(commit.mtime.min(now));
+    row.modify(txn.moment(commit.mtime.min(now)));
     extents::recount_as(txn, stored, &row, growth)?;
     txn.put(inode, &row);
     Ok(row.attr(inode))

@@ -190,7 +190,7 @@ fn cut_file(
     truncate::trim(txn, now, inode, &mut row, size)?;
     row.size = size;
     row.truncations += u32::from(!has_writer);
-    row.modify(now);
+    row.modify(txn.moment(now));
     if row.body == Body::Extents && extents::has_none(txn, inode, &row)? {
         row.body = Body::Empty;
     }

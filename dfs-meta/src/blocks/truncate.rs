@@ -86,7 +86,7 @@ pub fn truncate(
     }
     row.size = size;
     row.truncations += 1;
-    row.modify(now);
+    row.modify(txn.moment(now));
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use super::retention;
 use crate::tables::{
     damage::Damage,
+    level::{self, Level},
     rows::{HistoryRow, LateRow, Snapshot},
     txn::{Rows, Txn},
 };
@@ -54,16 +55,24 @@ pub(super) fn retained(
     history: &HistoryRow,
     retention: Retention,
 ) -> Result<Vec<Snapshot>, Damage> {
-    let mut retained = retention::retained(&history.snapshots, retention);
+    let all = &history.snapshots;
+    let is_wary = retention == history.retention && level::has(read, Level::WRONG_CLOCKS)?;
+    let mut retained = match is_wary {
+        true => retention::retained(all, retention::widened(all, retention)),
+        false => retention::retained(all, retention),
+    };
     if let Some(newest) = retained
         .last()
         .copied()
         .filter(|_| retention == history.retention)
     {
         let pins = read.row::<LateRow>(())?.unwrap_or_default().pins;
+        let age = |one: &Snapshot| match is_wary {
+            true => retention::proven_age(all, retention, one),
+            false => newest.time.seconds.saturating_sub(one.time.seconds),
+        };
         retained.extend(history.snapshots.iter().filter(|one| {
-            pins.iter().any(|(_, pinned)| *pinned == Some(one.number))
-                && newest.time.seconds.saturating_sub(one.time.seconds) < PINNED_SECONDS
+            pins.iter().any(|(_, pinned)| *pinned == Some(one.number)) && age(one) < PINNED_SECONDS
         }));
         retained.sort_unstable_by_key(|one| one.number);
         retained.dedup();

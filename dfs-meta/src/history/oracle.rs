@@ -28,7 +28,7 @@ pub fn audit(
     let era = read.row::<EraRow>(())?.unwrap_or_default();
     let snapshots = read.row::<HistoryRow>(())?.unwrap_or_default().snapshots;
     let mut faults = Vec::new();
-    let is_ordered = snapshots.is_sorted_by(|a, b| a.number < b.number && a.time <= b.time);
+    let is_ordered = snapshots.is_sorted_by(|a, b| a.number < b.number);
     if !is_ordered
         || era.newest != snapshots.last().map(|one| one.number)
         || era.newest >= Some(era.next)

@@ -160,7 +160,7 @@ pub(super) fn name_clone(
     } else {
         rename(txn, parent, hidden, &clone.name)?;
         let mut above = directory::directory(txn, parent)?;
-        above.modify(now);
+        above.modify(txn.moment(now));
         txn.put(parent, &above);
     }
     Ok(())
@@ -248,16 +248,11 @@ fn name(
         directory::link_one(&mut above)?;
     }
     directory::add(txn, one.parent, &mut above, &one.name, one.inode, row.kind)?;
-    above.modify(now);
+    above.modify(txn.moment(now));
     above.mtime = one.parent_mtime.unwrap_or(above.mtime);
     txn.put(one.parent, &above);
-    txn.put(
-        one.inode,
-        &InodeRow {
-            ctime: row.moment(now),
-            ..row
-        },
-    );
+    let ctime = txn.moment(now).after(row.ctime);
+    txn.put(one.inode, &InodeRow { ctime, ..row });
     Ok(true)
 }
 

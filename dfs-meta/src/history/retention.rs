@@ -3,7 +3,7 @@
 //! Only the snapshots' own times count. A pause or a wrong clock therefore never expires them all.
 
 use crate::tables::rows::Snapshot;
-use dfs_proto::service::Retention;
+use dfs_proto::{service::Retention, time::Timestamp};
 
 /// Below this percentage of room for the master's tables, snapshots expire early.
 pub const LOW_PERCENT: u64 = 10;
@@ -13,6 +13,44 @@ pub const PAUSE_PERCENT: u64 = 5;
 
 /// The snapshots that survive any lack of space.
 const FLOOR: Retention = Retention::of(2, 2, 4);
+
+/// The most further hours and days for jumps of the clock.
+const SPARE_MAX: usize = 32;
+
+/// The times of the listed snapshots, newest first.
+fn times(snapshots: &[Snapshot]) -> impl Iterator<Item = Timestamp> {
+    let listed = snapshots.iter().rev().filter(|one| !one.is_base);
+    listed.map(|one| one.time)
+}
+
+/// Adds the hours and days that jumps of the clock occupy, so that these displace no others.
+///
+/// A step back shows a wrong period, which has also split a right one. A step forward looks like a
+/// pause, and is doubted while it lies among the minute snapshots.
+pub fn widened(snapshots: &[Snapshot], retention: Retention) -> Retention {
+    let steps = || times(snapshots).zip(times(snapshots).skip(1));
+    let back = steps().filter(|(new, old)| new < old).count();
+    let mut recent = steps().take(usize::from(retention.minutes).saturating_sub(1));
+    let is_doubted = recent.any(|(new, old)| new.is_far_after(old));
+    let spare = (2 * back + usize::from(is_doubted)).min(SPARE_MAX);
+    let widen = |count: u16| match count {
+        0 => 0,
+        _ => count.saturating_add(u16::try_from(spare).expect("it is small")),
+    };
+    Retention {
+        hours: widen(retention.hours),
+        days: widen(retention.days),
+        ..retention
+    }
+}
+
+/// The age of a snapshot in seconds, as far as its predecessors and all minute snapshots confirm it.
+pub fn proven_age(snapshots: &[Snapshot], retention: Retention, of: &Snapshot) -> i64 {
+    let earlier = snapshots.iter().filter(|one| one.number < of.number);
+    let taken = earlier.fold(of.time, |time, one| time.max(one.time));
+    let now = times(snapshots).take(retention.minutes.max(1).into()).min();
+    now.map_or(0, |now| now.seconds.saturating_sub(taken.seconds))
+}
 
 /// Returns the snapshots that `retention` keeps, oldest first.
 pub fn retained(snapshots: &[Snapshot], retention: Retention) -> Vec<Snapshot> {
@@ -62,7 +100,6 @@ pub fn squeezed(snapshots: &[Snapshot], retention: Retention) -> Option<Retentio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_proto::time::Timestamp;
 
     /// Takes a snapshot at each of these minutes since 1970.
     fn taken(minutes: impl IntoIterator<Item = i64>) -> Vec<Snapshot> {
@@ -77,7 +114,7 @@ mod tests {
                 time,
                 is_base: false,
             });
-            snapshots = retained(&snapshots, Retention::default());
+            snapshots = retained(&snapshots, widened(&snapshots, Retention::default()));
         }
         snapshots
     }
@@ -95,10 +132,24 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_a_year_ahead_expires_one_snapshot_of_each_kind() {
-        let before = taken(0..30 * 1440);
-        let after = taken((0..30 * 1440).chain([400 * 1440]));
-        assert_eq!(before.iter().filter(|one| !after.contains(one)).count(), 3);
+    fn a_jump_of_the_clock_expires_no_snapshot_early() {
+        let start = 15 * 1440 + 605;
+        let numbers = |end: i64, days: i64| {
+            let shift = |at| at + days * 1440 * i64::from((start..start + 30).contains(&at));
+            let minutes = (0..end).filter(|at| at % 50 == 0 || at.abs_diff(start) < 200);
+            let all = taken(minutes.map(shift));
+            let age = proven_age(&all, Retention::default(), &all[all.len() - 50]);
+            assert!(age < 3600, "{age}");
+            Vec::from_iter(all.iter().map(|one| one.number))
+        };
+        for days in [-400, -1, 1, 400] {
+            for end in [start + 30, start + 60, start + 200, start + 5 * 1440] {
+                let kept = numbers(end, days);
+                let is_whole = numbers(end, 0).iter().all(|one| kept.contains(one));
+                assert!(is_whole, "{days} days, until {end}");
+            }
+            assert_eq!(numbers(3 * start, days), numbers(3 * start, 0));
+        }
     }
 
     #[test]

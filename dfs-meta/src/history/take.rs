@@ -2,6 +2,7 @@
 
 use crate::tables::{
     damage::Damage,
+    level::{self, Level},
     rows::{EraRow, HistoryRow, PinsRow, Snapshot, TrashRow},
     txn::{Rows, Txn},
 };
@@ -54,6 +55,8 @@ fn append(
     }
     let step = Duration::from_nanos(distinct.into());
     let earliest = history.snapshots.last().map(|last| last.time.after(step));
+    let may_return = level::has(txn, Level::WRONG_CLOCKS)?;
+    let earliest = earliest.filter(|earliest| !(may_return && earliest.is_far_after(now)));
     let (number, time) = (era.next, earliest.map_or(now, |earliest| earliest.max(now)));
     history.snapshots.push(Snapshot {
         number,

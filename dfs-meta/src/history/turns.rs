@@ -16,7 +16,7 @@ use crate::tables::{
 use dfs_proto::{
     error::FsError,
     service::{UndoNotes, UndoReport, UndoScope},
-    time::Timestamp,
+    time::{Timestamp, as_of},
 };
 use serde::{Deserialize, Serialize};
 
@@ -163,7 +163,7 @@ fn first_pin(
     }
     let mut all = txn.row::<HistoryRow>(())?.unwrap_or_default().snapshots;
     if let UndoScope::At(time) = scope {
-        all = Vec::from_iter(all.into_iter().rfind(|one| one.time <= time));
+        all = Vec::from_iter(as_of(&all, &time, |one| one.time).copied());
     }
     let snapshots = all.iter().map(|one| one.number).collect();
     Ok(JobPin { snapshots, cloning })

@@ -36,9 +36,9 @@ pub fn link(
     border::linked(txn, &mut shift, (inode, &mut row), (parent, above.quota))?;
     inherit(txn, &mut shift, (inode, &mut row), &above)?;
     shift.book(txn, Growth::Limited)?;
-    row.touch(now);
+    row.touch(txn.moment(now));
     directory::add(txn, parent, &mut above, name, inode, row.kind)?;
-    above.modify(now);
+    above.modify(txn.moment(now));
     txn.put(inode, &row);
     txn.put(parent, &above);
     Ok(Changed::Made {

@@ -55,7 +55,7 @@ pub fn make(
     }
     let attr = insert(txn, now, request, &above, 1 + u32::from(is_directory))?;
     directory::add(txn, parent, &mut above, name, inode, attr.kind)?;
-    above.modify(now);
+    above.modify(txn.moment(now));
     txn.put(parent, &above);
     Ok(Changed::Made {
         attr,

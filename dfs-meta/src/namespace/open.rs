@@ -96,7 +96,7 @@ pub fn open(
     }
     if truncated || kill_privileges {
         truncate::drop_privileges(txn, inode, &mut row, kill_privileges)?;
-        row.touch(now);
+        row.touch(txn.moment(now));
     }
     txn.put(inode, &row);
     lookup::view_of(txn, inode, &row, FileRange::default())

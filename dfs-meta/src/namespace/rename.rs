@@ -183,7 +183,7 @@ fn replace(
     let mut shift = Shift::default();
     let above = parents.to.as_ref().unwrap_or(&parents.from);
     follow(txn, &mut shift, &mut moved, from.parent, (to.parent, above))?;
-    moved.row.touch(now);
+    moved.row.touch(txn.moment(now));
     let Found { dirent, .. } = moved;
     directory::remove(
         txn,
@@ -258,8 +258,8 @@ fn exchange(
     follow(txn, &mut shift, &mut moved, from.parent, (to.parent, there))?;
     follow(txn, &mut shift, &mut other, to.parent, (from.parent, here))?;
     shift.book(txn, parents.growth())?;
-    moved.row.touch(now);
-    other.row.touch(now);
+    moved.row.touch(txn.moment(now));
+    other.row.touch(txn.moment(now));
     let (a, b) = (moved.dirent, other.dirent);
     directory::repoint(
         txn,
@@ -308,10 +308,10 @@ fn put(
     moved: &Found,
 ) {
     txn.put(moved.dirent.inode, &moved.row);
-    parents.from.modify(now);
+    parents.from.modify(txn.moment(now));
     txn.put(from.parent, &parents.from);
     if let Some(row) = &mut parents.to {
-        row.modify(now);
+        row.modify(txn.moment(now));
         txn.put(to.parent, row);
     }
 }

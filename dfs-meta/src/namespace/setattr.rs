@@ -40,7 +40,7 @@ pub fn setattr(
         row.mode = mode & MODE_MASK;
         acl::chmod(txn, inode, &mut row)?;
     }
-    row.touch(now);
+    row.touch(txn.moment(now));
     let moment = |time: SetTime| match time {
         SetTime::Now => row.ctime,
         SetTime::At(moment) => moment,
@@ -60,7 +60,7 @@ pub fn access(txn: &mut Txn<'_>, now: Timestamp, accesses: &[Access]) -> Result<
             continue;
         };
         // The client's estimate of the master's time may be ahead.
-        let atime = access.atime.min(row.moment(now));
+        let atime = access.atime.min(now.max(row.ctime));
         if row.ctime == access.ctime && row.atime < atime {
             row.atime = atime;
             txn.put(access.inode, &row);

@@ -46,7 +46,7 @@ pub fn unlink_by(
         txn.since::<DirentRow>((parent, name))?,
     );
     directory::remove(txn, parent, &mut above, name, dirent.cookie, &end);
-    above.modify(now);
+    above.modify(txn.moment(now));
     txn.put(parent, &above);
     let attr = drop_link(txn, now, dirent.inode, row)?;
     txn.note_end(&attr, (parent, since), &end)?;
@@ -78,7 +78,7 @@ pub fn rmdir(
     );
     directory::remove(txn, parent, &mut above, name, dirent.cookie, &end);
     above.links = above.links.saturating_sub(1);
-    above.modify(now);
+    above.modify(txn.moment(now));
     txn.put(parent, &above);
     let attr = drop_directory(txn, now, dirent.inode, row)?;
     txn.note_end(&attr, (parent, since), &end)?;
@@ -96,7 +96,7 @@ pub fn drop_link(
     mut row: InodeRow,
 ) -> Result<Attr, FsError> {
     row.links = row.links.saturating_sub(1);
-    row.touch(now);
+    row.touch(txn.moment(now));
     put_or_drop(txn, now, inode, row)
 }
 
@@ -108,7 +108,7 @@ pub fn drop_directory(
     mut row: InodeRow,
 ) -> Result<Attr, FsError> {
     row.links = 0;
-    row.touch(now);
+    row.touch(txn.moment(now));
     put_or_drop(txn, now, inode, row)
 }
 

@@ -44,7 +44,7 @@ pub fn set(
         (XattrMode::Replace, false) => return Err(FsError::NoAttribute),
         _ => put(txn, inode, &mut row, name, value, exists)?,
     }
-    row.touch(now);
+    row.touch(txn.moment(now));
     txn.put(inode, &row);
     Ok(row.attr(inode))
 }
@@ -94,7 +94,7 @@ pub fn remove(
         return Err(FsError::NoAttribute);
     }
     drop(txn, inode, &mut row, name);
-    row.touch(now);
+    row.touch(txn.moment(now));
     txn.put(inode, &row);
     Ok(row.attr(inode))
 }

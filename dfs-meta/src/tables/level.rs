@@ -18,6 +18,8 @@ pub struct Level(pub u32);
 impl Level {
     /// A session may have any number of locks, which change in steps.
     pub const MANY_LOCKS: Level = Level(10);
+    /// A wrong clock neither freezes times nor expires snapshots.
+    pub const WRONG_CLOCKS: Level = Level(10);
     /// The level of this build.
     pub const LATEST: Level = Level(10);
 }

@@ -174,16 +174,20 @@ impl WriteBuffer {
 
     /// Applies the uncommitted writes to `attr`.
     pub(crate) fn overlay(&self, attr: &mut Attr) {
+        let mut written = None;
         if let Some(batch) = self.batches.back() {
-            attr.mtime = attr.mtime.max(batch.mtime);
+            written = Some(batch.mtime);
             let ends = self.batches.iter().map(Batch::end);
             attr.size = attr.size.max(ends.max().unwrap_or(0));
         }
         if !self.dirty.is_empty() {
-            attr.mtime = attr.mtime.max(self.dirty_mtime);
+            written = Some(self.dirty_mtime);
             attr.size = attr.size.max(self.dirty.end());
         }
-        attr.ctime = attr.ctime.max(attr.mtime);
+        if let Some(time) = written {
+            attr.ctime = attr.ctime.changed(time, time);
+            attr.mtime = attr.ctime;
+        }
         let unsent = self.bytes();
         if unsent > 0 {
             // This overestimates overwrites until the commit. An underestimate would make tools

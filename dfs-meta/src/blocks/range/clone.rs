@@ -88,7 +88,7 @@ pub fn clone(
     };
     row.size = row.size.max(to.start + bytes);
     truncate::drop_privileges(txn, inode, &mut row, request.kill_privileges)?;
-    row.modify(now);
+    row.modify(txn.moment(now));
     extents::recount(txn, stored, &row)?;
     txn.put(inode, &row);
     Ok(Changed::Cloned {

@@ -51,8 +51,8 @@ pub fn fallocate(
     }
     truncate::drop_privileges(txn, inode, &mut row, kill_privileges)?;
     match mode {
-        RangeMode::Extend if !grown => row.touch(now),
-        RangeMode::Extend | RangeMode::Punch | RangeMode::Zero => row.modify(now),
+        RangeMode::Extend if !grown => row.touch(txn.moment(now)),
+        RangeMode::Extend | RangeMode::Punch | RangeMode::Zero => row.modify(txn.moment(now)),
     }
     txn.put(inode, &row);
     Ok((row.attr(inode), until))

@@ -22,7 +22,7 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
     service::{Asker, UndoRefusal, UndoRequest, UndoScope},
-    time::Timestamp,
+    time::{Timestamp, as_of},
 };
 use std::{collections::BTreeMap, ops::Range};
 
@@ -112,7 +112,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
         (places, name): (&Places, &Name),
         time: Timestamp,
     ) -> Result<Aimed, Damage> {
-        let Some(found) = snapshots.iter().rfind(|one| one.time <= time) else {
+        let Some(found) = as_of(snapshots, &time, |one| one.time) else {
             let oldest = snapshots.first().map_or(time, |one| one.time);
             return Ok(Err(UndoRefusal::NoSnapshot(oldest)));
         };

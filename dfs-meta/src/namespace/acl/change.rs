@@ -49,7 +49,7 @@ pub fn set(
         }
     };
     store(txn, inode, &mut row, kind, stored.then_some(&list))?;
-    row.touch(now);
+    row.touch(txn.moment(now));
     txn.put(inode, &row);
     Ok(row.attr(inode))
 }
@@ -64,7 +64,7 @@ pub fn remove(
     let mut row = directory::inode(txn, inode)?;
     if row.acls.has(kind) {
         store(txn, inode, &mut row, kind, None)?;
-        row.touch(now);
+        row.touch(txn.moment(now));
         txn.put(inode, &row);
     }
     Ok(row.attr(inode))

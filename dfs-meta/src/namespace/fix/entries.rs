@@ -73,7 +73,7 @@ pub fn entry(
         row.kind,
         &End::Unknown,
     );
-    above.modify(now);
+    above.modify(txn.moment(now));
     txn.put(parent, &above);
     Ok(())
 }
@@ -93,7 +93,7 @@ fn remove_dangling(
     }
     if let Some(mut above) = above {
         above.size = above.size.saturating_sub(1);
-        above.modify(now);
+        above.modify(txn.moment(now));
         txn.put(parent, &above);
     }
     Ok(())
@@ -151,10 +151,10 @@ fn put_back(
     if row.is_directory() {
         above.links = above.links.saturating_add(1);
         row.parent = parent;
-        row.touch(now);
+        row.touch(txn.moment(now));
         txn.put(found.inode, &row);
     }
-    above.modify(now);
+    above.modify(txn.moment(now));
     directory::repoint(
         txn,
         parent,
@@ -184,7 +184,7 @@ pub fn parent(
         && !is_below(txn, parent, directory)?
     {
         row.parent = parent;
-        row.touch(now);
+        row.touch(txn.moment(now));
         txn.put(directory, &row);
     }
     Ok(())

@@ -89,7 +89,7 @@ pub fn make_place(txn: &mut Txn<'_>, now: Timestamp, made: InodeId) -> Result<()
     }
     root.next_cookie = next_cookie(txn, InodeId::ROOT, &root)?;
     root.links += 1;
-    root.modify(now);
+    root.modify(txn.moment(now));
     let kind = FileKind::Directory;
     directory::add(txn, InodeId::ROOT, &mut root, &name, made, kind)?;
     txn.put(InodeId::ROOT, &root);
@@ -148,8 +148,8 @@ pub fn give_name(
     }
     above.next_cookie = next_cookie(txn, place, &above)?;
     directory::add(txn, place, &mut above, &name, inode, row.kind)?;
-    above.modify(now);
-    row.touch(now);
+    above.modify(txn.moment(now));
+    row.touch(txn.moment(now));
     txn.put(place, &above);
     txn.put(inode, &row);
     Ok(())

@@ -44,6 +44,25 @@ impl Exclusion {
     }
 }
 
+/// The time of a change.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    /// When the change was made. A late change is much older than its command.
+    pub time: Timestamp,
+    /// The command's time, from format level 10 on.
+    pub applied: Option<Timestamp>,
+}
+
+impl Moment {
+    /// The change's timestamp in an inode (N7). It follows `ctime`, because no user can set that.
+    pub fn after(self, ctime: Timestamp) -> Timestamp {
+        match self.applied {
+            Some(now) => ctime.changed(self.time, now),
+            None => ctime.max(self.time),
+        }
+    }
+}
+
 /// An inode.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InodeRow {
@@ -67,7 +86,7 @@ pub struct InodeRow {
     pub atime: Timestamp,
     /// Last change of the content.
     pub mtime: Timestamp,
-    /// Last change of anything; never goes backwards.
+    /// Last change of anything (N7).
     pub ctime: Timestamp,
     /// Creation time.
     pub btime: Timestamp,
@@ -187,20 +206,14 @@ impl InodeRow {
         self.kind == FileKind::Directory
     }
 
-    /// Returns the timestamp for a change at `now`. It never precedes an earlier change, even if
-    /// the clock was set back (N7). `ctime` is the lower bound, because no user can set it.
-    pub fn moment(&self, now: Timestamp) -> Timestamp {
-        now.max(self.ctime)
-    }
-
     /// Records a change of attributes.
-    pub fn touch(&mut self, now: Timestamp) {
-        self.ctime = self.moment(now);
+    pub fn touch(&mut self, moment: Moment) {
+        self.ctime = moment.after(self.ctime);
     }
 
     /// Records a change of content.
-    pub fn modify(&mut self, now: Timestamp) {
-        self.touch(now);
+    pub fn modify(&mut self, moment: Moment) {
+        self.touch(moment);
         self.mtime = self.ctime;
         self.data_version += 1;
     }
@@ -274,13 +287,21 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_back_does_not_take_times_back() {
+    fn a_change_alters_the_times_under_any_clock() {
         let at = |seconds| Timestamp { seconds, nanos: 0 };
-        let mut row = InodeRow::new(FileKind::File, 0o644, (0, 0), at(100));
-        row.mtime = at(7_000);
-        row.modify(at(50));
-        assert_eq!((row.mtime, row.ctime), (at(100), at(100)));
-        row.modify(at(200));
-        assert_eq!((row.mtime, row.ctime), (at(200), at(200)));
+        let modified = |time, applied: Option<i64>| {
+            let mut row = InodeRow::new(FileKind::File, 0o644, (0, 0), at(9000));
+            row.modify(Moment {
+                time: at(time),
+                applied: applied.map(at),
+            });
+            assert_eq!(row.mtime, row.ctime);
+            (row.ctime.seconds, row.ctime.nanos)
+        };
+        assert_eq!(modified(9500, Some(9500)), (9500, 0));
+        assert_eq!(modified(8000, Some(8000)), (9000, 1));
+        assert_eq!(modified(50, Some(50)), (50, 0));
+        assert_eq!(modified(50, Some(9500)), (9000, 1), "a late change");
+        assert_eq!(modified(50, None), (9000, 0), "an earlier level");
     }
 }

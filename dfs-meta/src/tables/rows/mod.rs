@@ -36,7 +36,7 @@ pub use history::{
 };
 pub use index::{EndingRow, IndexRow, LinkRow};
 pub use inline::InlineRow;
-pub use inode::{Body, Exclusion, InodeRow};
+pub use inode::{Body, Exclusion, InodeRow, Moment};
 pub use late::{LateRow, LostLocksRow, OutboxRow};
 pub use lock::{LockRow, LockedRow};
 pub use machines::{

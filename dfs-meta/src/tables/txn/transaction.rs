@@ -11,8 +11,8 @@ use crate::tables::{
     key::{Class, EndingId, Key, KeyRange},
     row::{self, Row},
     rows::{
-        BoundedRow, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, LinkRow, TrashRow,
-        UseRow,
+        BoundedRow, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, LinkRow, Moment,
+        TrashRow, UseRow,
     },
     txn::{
         merge,
@@ -45,6 +45,7 @@ pub struct Txn<'v> {
     changes: Overlay,
     scratch: Vec<u8>,
     now: Timestamp,
+    expects_wrong_clocks: bool,
     era: Option<EraRow>,
     is_indexed: Option<bool>,
     /// The addition to [`IndexRow::turnover`].
@@ -63,6 +64,7 @@ impl<'v> Txn<'v> {
             changes: Overlay::default(),
             scratch: Vec::new(),
             now: Timestamp::EPOCH,
+            expects_wrong_clocks: false,
             era: None,
             is_indexed: None,
             turnover: (0, 0),
@@ -71,9 +73,15 @@ impl<'v> Txn<'v> {
         }
     }
 
-    /// Sets the time that old versions record as their end.
-    pub fn set_time(&mut self, now: Timestamp) {
-        self.now = now;
+    /// Sets the command's time, which old versions record as their end, and the format level's rule for times.
+    pub fn set_time(&mut self, now: Timestamp, expects_wrong_clocks: bool) {
+        (self.now, self.expects_wrong_clocks) = (now, expects_wrong_clocks);
+    }
+
+    /// The moment of a change that was made at `time`.
+    pub fn moment(&self, time: Timestamp) -> Moment {
+        let applied = self.expects_wrong_clocks.then_some(self.now);
+        Moment { time, applied }
     }
 
     /// Whether commands divide large work into steps (N14).

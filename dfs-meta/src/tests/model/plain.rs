@@ -101,7 +101,10 @@ impl Inode {
     }
 
     pub(crate) fn touch(&mut self, now: Timestamp) {
-        self.ctime = self.ctime.max(now);
+        self.ctime = match now < self.ctime {
+            true => Timestamp::from_nanos(self.ctime.as_nanos() + 1),
+            false => now,
+        };
     }
 
     pub(crate) fn modify(&mut self, now: Timestamp) {
