@@ -7,8 +7,15 @@ use crate::{
     failure::{Failure, machine},
     history::space::Summary,
 };
-use dfs_host::report::{Health, health};
-use dfs_proto::{minion::Liveness, service::Condition};
+use dfs_host::{
+    clock::{Clock, SystemClock},
+    report::{Health, Problem, health},
+};
+use dfs_proto::{
+    minion::Liveness,
+    service::{Alarm, Condition},
+    time::Timestamp,
+};
 use std::{io::Write, time::Duration};
 use tokio::time::{Instant, interval};
 
@@ -16,6 +23,16 @@ use tokio::time::{Instant, interval};
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks of a started cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// A smaller gap between two clocks is not noted.
+const CLOCK_GAP_MIN_MS: u64 = 60_000;
+
+/// Compares the leader's clock with this machine's, because a lone master has no other witness.
+fn clock_note(sent: Timestamp, theirs: Timestamp) -> Option<Alarm> {
+    let gap_ms = sent
+        .millis_since(theirs)
+        .max(theirs.millis_since(SystemClock.wall()));
+    (gap_ms > CLOCK_GAP_MIN_MS).then(|| Problem::LocalClockDiffers { gap_ms }.alarm())
+}
 
 /// Runs `dfs status`.
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
@@ -24,14 +41,18 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
         check_reach(admin, &mut condition).await;
         let Condition {
             status,
-            fleet,
+            mut fleet,
             named,
             offsite,
             cold,
             ..
         } = condition;
         let snapshots = Summary::of(admin, named, offsite).await?;
+        let sent = SystemClock.wall();
         let occupancy = admin.occupancy().await?;
+        fleet
+            .notes
+            .extend(occupancy.and_then(|all| clock_note(sent, all.at)));
         let group = admin.group().await?.unwrap_or_default();
         Ok((status, fleet, (snapshots, cold, occupancy), group))
     };

@@ -3,7 +3,10 @@
 use crate::{leader::Leader, repair::last_copies::NAMES_MAX};
 use dfs_host::report::Problem;
 use dfs_meta::history::space::path_of;
-use dfs_meta::tables::{rows::FactsRow, txn::Rows};
+use dfs_meta::tables::{
+    rows::{EpochTimesRow, FactsRow, HistoryRow, PinsRow},
+    txn::Rows,
+};
 use dfs_proto::service::Alarm;
 use std::time::Duration;
 
@@ -12,6 +15,11 @@ pub(super) const UNEXPORTED: (&str, &str) = ("note", "export");
 
 /// A missing export is only a note for this long, so that a new cluster is healthy.
 const EXPORT_TIME: Duration = Duration::from_secs(3600);
+
+/// A smaller step of the clock is not noted.
+const CLOCK_GAP_MIN_MS: u64 = 60_000;
+/// The clock is compared with this many snapshots, and with the last leader's start for this long.
+const CLOCK_WITNESSES: (usize, Duration) = (60, Duration::from_secs(86_400));
 
 /// The advice for a lone master with other machines, whose authority has no export.
 pub(super) fn unexported(leader: &Leader) -> Option<Alarm> {
@@ -78,6 +86,28 @@ fn unreadable_past(leader: &Leader) -> Option<Alarm> {
     Some(problem.alarm())
 }
 
+/// The note about a clock that is behind recent times in the tables. Either of them may be wrong.
+fn clock_behind(leader: &Leader) -> Option<Alarm> {
+    let (view, (count, term)) = (leader.reader.view_tables(), CLOCK_WITNESSES);
+    let history: HistoryRow = view.row(()).ok()?.unwrap_or_default();
+    let epochs: EpochTimesRow = view.row(()).ok()?.unwrap_or_default();
+    let is_new = leader.host.clock.monotonic() < leader.since + term;
+    let starts = epochs.0.iter().rev().take(2).filter(|_| is_new);
+    let taken = history.snapshots.iter().rev().take(count);
+    let times = taken.map(|one| one.time).chain(starts.map(|(_, at)| *at));
+    // A backup from the future silences the alarm about late ones.
+    let pins: PinsRow = view.row(()).ok()?.unwrap_or_default();
+    let times = times
+        .chain(pins.offsite.map(|state| state.newest()))
+        .chain(leader.machines().backup.map(|(at, _)| at));
+    let latest = times.fold(leader.proposer.now(), Ord::max);
+    let (name, gap_ms) = (
+        leader.host.name.clone(),
+        latest.millis_since(leader.host.clock.wall()),
+    );
+    (gap_ms > CLOCK_GAP_MIN_MS).then(|| Problem::ClockBehind { name, gap_ms }.alarm())
+}
+
 pub(super) fn notes(leader: &Leader) -> Vec<Alarm> {
     let number = leader.repair.replicas.spared.lock().len() as u64;
     let spared = (number > 0 && leader.recovered.is_some())
@@ -86,6 +116,7 @@ pub(super) fn notes(leader: &Leader) -> Vec<Alarm> {
     [
         export,
         spared,
+        clock_behind(leader),
         unreadable_past(leader),
         leader.trust.refusal(),
     ]

@@ -54,6 +54,7 @@ pub(crate) async fn occupancy(space: &SpaceState) -> Result<Occupancy, FsError> 
         quotas: all.len() as u64,
         full_quotas: from(100),
         nearly_full_quotas: from(Occupancy::NEARLY_FULL_PERCENT) - from(100),
+        at: space.host.clock.wall(),
     })
 }
 

@@ -56,6 +56,8 @@ pub struct Occupancy {
     pub full_quotas: u64,
     /// The others that have reached [`Occupancy::NEARLY_FULL_PERCENT`].
     pub nearly_full_quotas: u64,
+    /// The time of these figures, by the leader's wall clock.
+    pub at: crate::time::Timestamp,
 }
 
 impl Occupancy {
