@@ -3,6 +3,7 @@
 //! The lock is flock(2) on the folder's `lock` file, so it is released however the process ends.
 //! The file names the holder, for the error message of a second process.
 
+use crate::disk::{self, Btrfs};
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Read, Write},
@@ -19,7 +20,26 @@ const SHARED: u32 = 0o077;
 /// An exclusive lock on a folder, released on drop.
 #[derive(Debug)]
 pub struct FolderLock {
-    _file: File,
+    file: File,
+}
+
+impl FolderLock {
+    /// Holds space in the lock file, as far as the disk has it. The next [`lock`] frees it, because
+    /// a full XFS cannot even create an empty file, and a full btrfs may refuse overwrites.
+    pub fn hold_space(&self) {
+        const STEP_BYTES: u64 = 64 << 10;
+        let Ok(stat) = nix::sys::statfs::fstatfs(&self.file) else {
+            return;
+        };
+        let steps = match Btrfs::of(&self.file) {
+            // This process needs the last blocks for its own overwrites.
+            Some(_) if stat.blocks_available() > 8192 => 128,
+            None if stat.filesystem_type().0.to_be_bytes().ends_with(b"XFSB") => 16,
+            _ => 0,
+        };
+        let _ =
+            (0..steps).try_for_each(|at| disk::reserve(&self.file, at * STEP_BYTES, STEP_BYTES));
+    }
 }
 
 /// Why a folder cannot be used.
@@ -80,7 +100,7 @@ pub fn lock(path: &Path) -> Result<FolderLock, FolderError> {
             path.display()
         );
     }
-    Ok(FolderLock { _file: file })
+    Ok(FolderLock { file })
 }
 
 /// Creates a folder with mode 0700 unless it exists. Missing parents get the usual mode.

@@ -1,28 +1,62 @@
-//! Asks the kernel about the block device below a directory.
+//! Asks the kernel about the file system and the block devices below a directory.
 
-use crate::procfs::mounts;
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
+use super::syscalls;
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
+use std::{
+    fs::{self, File},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
 
-/// Whether the device spins. A file system without a known device, such as tmpfs or ZFS, does not.
-pub(super) fn is_rotational(folder: &Path) -> bool {
-    let own = fs::metadata(folder).ok().and_then(|it| flag(it.dev()));
-    own.or_else(|| flag(source(folder)?)).unwrap_or(false)
+/// A btrfs. The device numbers of its files name subvolumes, and no disk.
+#[derive(Clone, Copy)]
+pub(crate) struct Btrfs {
+    /// The halves of its UUID.
+    pub(super) id: [u64; 2],
+    /// The number of its devices.
+    pub(super) devices: u64,
 }
 
-/// The device that the folder's mount names. Files on btrfs carry another number.
-fn source(folder: &Path) -> Option<u64> {
-    let all = mounts::all().ok()?.into_iter();
-    let above = all.filter(|mount| folder.starts_with(&mount.point));
-    let mount = above.max_by_key(|mount| mount.point.as_os_str().len())?;
-    let device = Some(mount.source).filter(|source| source.starts_with("/dev/"))?;
-    Some(fs::metadata(device).ok()?.rdev())
+impl Btrfs {
+    /// The file system of a file, if that is btrfs.
+    pub(crate) fn of(file: &File) -> Option<Btrfs> {
+        if fstatfs(file).ok()?.filesystem_type() != BTRFS_SUPER_MAGIC {
+            return None;
+        }
+        let [_, devices, high, low, ..] = syscalls::btrfs_info(file).ok()?;
+        let id = [high, low].map(u64::from_be);
+        Some(Btrfs { id, devices })
+    }
+
+    /// The folders of its devices in /sys. A unit with `PrivateDevices` has none of them in /dev.
+    fn folders(self) -> impl Iterator<Item = PathBuf> {
+        let mut uuid = format!("{:016x}{:016x}", self.id[0], self.id[1]);
+        for at in [8, 13, 18, 23] {
+            uuid.insert(at, '-');
+        }
+        let entries = fs::read_dir(format!("/sys/fs/btrfs/{uuid}/devices"));
+        entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|one| one.path())
+    }
 }
 
-fn flag(device: u64) -> Option<bool> {
-    let (major, minor) = (libc::major(device), libc::minor(device));
+/// Whether a device spins. A file system without a known device, such as tmpfs or ZFS, does not.
+pub(super) fn is_rotational(folder: &Path, btrfs: Option<Btrfs>) -> bool {
+    let own = fs::metadata(folder).ok().map(|it| {
+        let (major, minor) = (libc::major(it.dev()), libc::minor(it.dev()));
+        PathBuf::from(format!("/sys/dev/block/{major}:{minor}"))
+    });
+    let mut devices = btrfs.into_iter().flat_map(Btrfs::folders).chain(own);
+    devices.any(|device| flag(&device) == Some(true))
+}
+
+fn flag(device: &Path) -> Option<bool> {
     // A partition has the queue of its disk.
     ["queue", "../queue"].into_iter().find_map(|queue| {
-        let text = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/{queue}/rotational"));
+        let text = fs::read_to_string(device.join(queue).join("rotational"));
         Some(text.ok()?.trim() == "1")
     })
 }

@@ -93,7 +93,7 @@ fn a_cached_read_returns_data_or_would_block() {
         let file = disk.create("f").expect("creates");
         file.write_at(&[&[5; 10_000]], 0).expect("writes");
         file.sync().expect("syncs");
-        let mut bytes = [0; 4096];
+        let mut bytes = [0; 2000];
         for evict in [false, true] {
             if evict {
                 file.forget_cached(0, 10_000);

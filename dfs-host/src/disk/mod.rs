@@ -26,7 +26,11 @@ pub use syscalls::{
     write_with_fault,
 };
 
-pub(crate) use {real::read_cached_at, syscalls::SharedWords};
+pub(crate) use {
+    device::Btrfs,
+    real::read_cached_at,
+    syscalls::{SharedWords, reserve},
+};
 
 use std::{fs::File, io, sync::Arc};
 
@@ -87,6 +91,12 @@ pub trait Disk: Send + Sync + 'static {
         false
     }
 
+    /// Asks that overwrites of a file, or of a folder's future files, need no free space. Returns
+    /// `false` if they are known to need it all the same.
+    fn overwrite_in_place(&self, _name: &str) -> bool {
+        true
+    }
+
     /// Detaches all open files from the file system, so that it can be unmounted. Every later call
     /// fails, also on those files. Does not block.
     fn release(&self) {}
@@ -116,7 +126,7 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Reads at `offset` until `into` is full or the file ends. Returns the number of bytes read.
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Like `read_at`, but only from the page cache. Fails with `WouldBlock` on a miss.
+    /// Like `read_at`, but only from the page cache. Fails with `WouldBlock` if `read_at` must decide.
     fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// Writes all of `parts` contiguously, starting at `offset`.
@@ -133,6 +143,11 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Whether the length is zero.
     fn is_empty(&self) -> io::Result<bool> {
         self.len().map(|len| len == 0)
+    }
+
+    /// The bytes that the file occupies, if known. On ZFS, [`DiskFile::reserve`] adds none.
+    fn allocated(&self) -> Option<u64> {
+        None
     }
 
     /// Truncates the file, or extends it with zeros.

@@ -3,7 +3,7 @@
 //! It continues short reads and writes, retries interrupted calls, and adds the path to errors. It
 //! never retries a failed sync: the kernel reports the failure once and may have dropped the bytes.
 
-use super::{Disk, DiskFile, DiskSpace, device, syscalls};
+use super::{Btrfs, Disk, DiskFile, DiskSpace, device, syscalls};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use parking_lot::Mutex;
 use std::{
@@ -20,10 +20,14 @@ use std::{
 /// A read of this size, or this close behind the last one, gains from the kernel's read-ahead.
 const SEQUENTIAL_BYTES: u64 = 256 << 10;
 
+/// btrfs frees an extent only with its last byte, so holes and truncations need small extents.
+const BTRFS_EXTENT_BYTES: usize = 256 << 10;
+
 /// The files below one directory of the machine.
 pub struct RealDisk {
     root: PathBuf,
     volume: Option<u64>,
+    btrfs: Option<Btrfs>,
     /// The files that may still be open; `None` after the release.
     open: Mutex<Option<Vec<Weak<RealFile>>>>,
 }
@@ -36,9 +40,15 @@ impl RealDisk {
             let why = io::Error::from(io::ErrorKind::NotADirectory);
             return Err(named("open", path)(why));
         }
-        let volume = volume_of(&root);
+        let btrfs = File::open(&root).ok().as_ref().and_then(Btrfs::of);
+        let volume = volume_of(&root, btrfs);
         let open = Mutex::new(Some(Vec::new()));
-        Ok(Arc::new(RealDisk { root, volume, open }))
+        Ok(Arc::new(RealDisk {
+            root,
+            volume,
+            btrfs,
+            open,
+        }))
     }
 
     /// Fails after the release, when the directory may be a bare mount point or another disk.
@@ -57,6 +67,7 @@ impl RealDisk {
         let file = Arc::new(RealFile {
             file: open_quietly(options, &path).map_err(named(verb, &path))?,
             path,
+            is_btrfs: self.btrfs.is_some(),
             sync_failed: Mutex::new(false),
             last_read: Mutex::default(),
         });
@@ -165,7 +176,14 @@ impl Disk for RealDisk {
     }
 
     fn is_rotational(&self) -> bool {
-        device::is_rotational(&self.root)
+        device::is_rotational(&self.root, self.btrfs)
+    }
+
+    fn overwrite_in_place(&self, name: &str) -> bool {
+        let disable = || syscalls::disable_copy_on_write(&File::open(self.path(name)?)?);
+        // The flag also ends the checksums by which btrfs chooses between its mirrors.
+        self.btrfs
+            .is_none_or(|btrfs| btrfs.devices == 1 && disable().unwrap_or(false))
     }
 
     fn release(&self) {
@@ -184,21 +202,28 @@ impl Disk for RealDisk {
     }
 }
 
-/// Combines the device number with the kernel's boot id, which the containers of a machine share.
-fn volume_of(path: &Path) -> Option<u64> {
-    Some(crate::boot::id()? ^ fs::metadata(path).ok()?.dev())
+/// Combines the file system's number with the kernel's boot id, which the containers of a machine share.
+fn volume_of(path: &Path, btrfs: Option<Btrfs>) -> Option<u64> {
+    let device = fs::metadata(path).ok()?.dev();
+    Some(crate::boot::id()? ^ btrfs.map_or(device, |btrfs| btrfs.id[0] ^ btrfs.id[1]))
 }
 
-/// Reads from the page cache only. A miss starts the disk read, and fails with `WouldBlock`.
+/// Fills `into` from the page cache only. A miss starts the disk read, and fails with `WouldBlock`.
 pub(crate) fn read_cached_at(file: &File, into: &mut [u8], offset: u64) -> io::Result<usize> {
     fill(into, offset, |rest, at| {
-        syscalls::read_nowait(file, rest, at)
+        match syscalls::read_nowait(file, rest, at)? {
+            // Linux 5.9 and 5.10 also return 0 for a miss (readv(2), BUGS).
+            0 if at < file.metadata()?.len() => Err(io::ErrorKind::WouldBlock.into()),
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            read => Ok(read),
+        }
     })
 }
 
 struct RealFile {
     file: File,
     path: PathBuf,
+    is_btrfs: bool,
     /// Whether a sync has failed. The kernel reports the failure once and lets the next sync
     /// succeed.
     sync_failed: Mutex<bool>,
@@ -235,12 +260,8 @@ impl DiskFile for RealFile {
 
     fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
         self.advise(offset, into.len());
-        read_cached_at(&self.file, into, offset).map_err(|error| match error.raw_os_error() {
-            // The file system has no non-blocking reads, so the caller must use a blocking one.
-            Some(libc::EOPNOTSUPP) => io::ErrorKind::WouldBlock.into(),
-            _ if error.kind() == io::ErrorKind::WouldBlock => error,
-            _ => named("read", &self.path)(error),
-        })
+        // Only a blocking read may judge the file or the disk.
+        read_cached_at(&self.file, into, offset).map_err(|_| io::ErrorKind::WouldBlock.into())
     }
 
     fn write_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
@@ -263,12 +284,25 @@ impl DiskFile for RealFile {
         Ok(metadata.len())
     }
 
+    fn allocated(&self) -> Option<u64> {
+        Some(self.file.metadata().ok()?.blocks() * 512)
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len).map_err(named("cut", &self.path))
     }
 
     fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
-        syscalls::reserve(&self.file, offset, len).map_err(named("reserve", &self.path))
+        let end = offset + len;
+        let reserved = match self.is_btrfs {
+            true => (offset..end)
+                .step_by(BTRFS_EXTENT_BYTES)
+                .try_for_each(|at| {
+                    syscalls::reserve(&self.file, at, (end - at).min(BTRFS_EXTENT_BYTES as u64))
+                }),
+            false => syscalls::reserve(&self.file, offset, len),
+        };
+        reserved.map_err(named("reserve", &self.path))
     }
 
     fn punch(&self, offset: u64, len: u64) -> io::Result<()> {
@@ -330,8 +364,35 @@ struct Named {
 }
 
 /// Adds the path to an error. Preserves the kind, by which callers distinguish a full disk from a
-/// failed one.
+/// failed one. An exhausted quota counts as a full disk.
 fn named(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     let path = path.to_owned();
-    move |source| io::Error::new(source.kind(), Named { verb, path, source })
+    move |source| {
+        let kind = match source.kind() {
+            io::ErrorKind::QuotaExceeded => io::ErrorKind::StorageFull,
+            other => other,
+        };
+        io::Error::new(kind, Named { verb, path, source })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exhausted_quota_is_a_full_disk() {
+        let error = named("write", Path::new("f"))(io::Error::from_raw_os_error(libc::EDQUOT));
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+    }
+
+    #[test]
+    fn a_cached_read_is_never_short() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let disk = RealDisk::open(folder.path()).expect("is there");
+        let file = disk.create("f").expect("creates");
+        file.write_at(&[b"abc"], 0).expect("writes");
+        let error = file.read_cached_at(&mut [0; 4], 0).expect_err("is short");
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+    }
 }

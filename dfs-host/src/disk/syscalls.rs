@@ -69,7 +69,7 @@ pub(super) fn write_vectored(file: &File, parts: &[&[u8]], offset: u64) -> io::R
 }
 
 /// Reserves space without changing the length.
-pub(super) fn reserve(file: &File, offset: u64, len: u64) -> io::Result<()> {
+pub(crate) fn reserve(file: &File, offset: u64, len: u64) -> io::Result<()> {
     fallocate(file, libc::FALLOC_FL_KEEP_SIZE, offset, len)
 }
 
@@ -102,6 +102,29 @@ pub(super) fn drop_cached(file: &File, offset: u64, len: u64) {
             libc::posix_fadvise(file.as_raw_fd(), offset, len, libc::POSIX_FADV_DONTNEED);
         }
     }
+}
+
+/// The words of `btrfs_ioctl_fs_info_args`, for a file on btrfs.
+pub(super) fn btrfs_info(file: &File) -> io::Result<[u64; 128]> {
+    let (mut info, request) = ([0; 128], libc::_IOR::<[u64; 128]>(0x94, 31));
+    // SAFETY: the request states the size of `info`, which is writable for the whole call.
+    nix::errno::Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), request, &raw mut info) })?;
+    Ok(info)
+}
+
+/// Does `chattr +C`, and returns whether the flag is set. btrfs ignores it for a file with data.
+pub(super) fn disable_copy_on_write(file: &File) -> io::Result<bool> {
+    const NOCOW: libc::c_int = 0x0080_0000;
+    let call = |request, mut flags: libc::c_int| {
+        // SAFETY: both requests access one int, and `flags` is writable for the whole call.
+        let done = unsafe { libc::ioctl(file.as_raw_fd(), request, &raw mut flags) };
+        nix::errno::Errno::result(done).map(|_| flags)
+    };
+    let flags = call(libc::FS_IOC_GETFLAGS, 0)?;
+    if flags & NOCOW == 0 {
+        call(libc::FS_IOC_SETFLAGS, flags | NOCOW)?;
+    }
+    Ok(call(libc::FS_IOC_GETFLAGS, 0)? & NOCOW != 0)
 }
 
 /// Space of the file system at `path`.

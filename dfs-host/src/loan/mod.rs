@@ -109,7 +109,7 @@ impl Loan {
         let span = self.index.cover(start, end).ok_or(Miss::Newer)?;
         let mut buffer = vec![0; span.file_bytes];
         match read_cached_at(&self.file, &mut buffer, span.position) {
-            Ok(read) => buffer.truncate(read),
+            Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(Miss::Pending),
             Err(_) => return Err(Miss::Failed),
         }
