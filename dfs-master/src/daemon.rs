@@ -22,6 +22,7 @@ use crate::{
     leader::Leader,
     leadership::Host,
     members::{Fate, Member},
+    space::Reserve,
     standby::inquire_at_start,
 };
 use dfs_host::{clock::Clock, disk::RealDisk, folder::FolderLock, notify, task};
@@ -34,8 +35,7 @@ use dfs_proto::{
     wire::{Address, Listener, Remembered},
 };
 use monitor::Http;
-use std::path::Path;
-use std::sync::Arc;
+use std::{io::ErrorKind, path::Path, sync::Arc};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -76,6 +76,10 @@ pub async fn start(
     ];
     dfs_host::folder::restrict(&settings.data, "dfs-master", &entries);
     let disk = RealDisk::open(&settings.data)?;
+    if let Ok(Some(_)) = folder::find(&*disk) {
+        // The start may also succeed without this space.
+        let _ = Reserve::release_for_start(&*disk, settings.reserve);
+    }
     let tables = Storage::Folder(settings.data.join("tables"));
     let (running, _) = serve(
         &settings,
@@ -138,7 +142,7 @@ async fn serve(
     lock: Option<FolderLock>,
     shutdown: CancellationToken,
 ) -> Result<(Running, Arc<Services>), DaemonError> {
-    let listeners = bind(settings).await?;
+    let (listeners, postponed) = bind(settings).await?;
     let local_address = listeners.first().map(|one| one.address().to_string());
     let (member, founded) =
         open::member(settings, stores, clock, local_address.unwrap_or_default()).await?;
@@ -169,7 +173,8 @@ async fn serve(
             tracing::info!("{notice}");
         }
     }
-    let accepting = services.listen(listeners);
+    let accepting = services.listen(listeners, postponed);
+    lock.iter().for_each(FolderLock::hold_space);
     if let Some(http) = http {
         accepting.spawn(
             shutdown
@@ -203,7 +208,8 @@ async fn serve(
     Ok((running, services))
 }
 
-async fn bind(settings: &Settings) -> Result<Vec<Listener>, DaemonError> {
+/// Also returns the sockets for which the disk has no space.
+async fn bind(settings: &Settings) -> Result<(Vec<Listener>, Vec<Address>), DaemonError> {
     let mut addresses = Vec::new();
     for at in &settings.listen {
         addresses.push(at.parse::<Address>()?);
@@ -213,11 +219,22 @@ async fn bind(settings: &Settings) -> Result<Vec<Listener>, DaemonError> {
         Some(path) => addresses.push(Address::Unix(path.into())),
         None => addresses.push(Address::Unix(settings.data.join("socket"))),
     }
-    let mut listeners = Vec::with_capacity(addresses.len());
+    let (mut listeners, mut postponed) = (Vec::new(), Vec::new());
     for address in addresses {
-        listeners.push(Listener::bind(&address).await?);
+        match Listener::bind(&address).await {
+            Err(error)
+                if matches!(
+                    error.why.kind(),
+                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+                ) =>
+            {
+                tracing::warn!("the disk of the master is full; {address} opens once it has space");
+                postponed.push(address);
+            }
+            bound => listeners.push(bound?),
+        }
     }
-    Ok(listeners)
+    Ok((listeners, postponed))
 }
 
 /// Adds the TCP ports that `dfs init` chose, unless the settings name one.

@@ -28,6 +28,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// The interval at which a relay checks that its leader still leads.
 const RELAY_CHECK: Duration = Duration::from_millis(250);
+/// The pause between attempts to create a socket on a full disk.
+const BIND_PAUSE: Duration = Duration::from_secs(1);
 const OFFERED: [ServiceKind; 8] = [
     ServiceKind::Master,
     ServiceKind::Control,
@@ -130,9 +132,26 @@ impl Services {
         }
     }
 
-    /// Accepts on these listeners, and on those that `dfs init` adds. The returned tracker completes
-    /// when all their addresses are free again.
-    pub(super) fn listen(self: &Arc<Self>, listeners: Vec<Listener>) -> TaskTracker {
+    /// Accepts on these listeners, on those that `dfs init` adds, and on the `postponed` sockets once they
+    /// can be created. The returned tracker completes when all their addresses are free again.
+    pub(super) fn listen(
+        self: &Arc<Self>,
+        listeners: Vec<Listener>,
+        postponed: Vec<Address>,
+    ) -> TaskTracker {
+        for address in postponed {
+            let services = Arc::clone(self);
+            let binding = async move {
+                loop {
+                    tokio::time::sleep(BIND_PAUSE).await;
+                    if let Ok(listener) = Listener::bind(&address).await {
+                        return services.accept_on(listener);
+                    }
+                }
+            };
+            self.accepting
+                .spawn(self.closing.clone().run_until_cancelled_owned(binding));
+        }
         for listener in listeners {
             self.accept_on(listener);
         }

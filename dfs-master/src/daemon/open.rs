@@ -159,6 +159,10 @@ impl Start<'_> {
 
     async fn open(&self, home: Home, origin: Origin) -> Result<Host, DaemonError> {
         let Stores { disk, tables } = &self.stores;
+        // The log, the vote and the tables count on overwrites when the disk is full.
+        for folder in ["", "log", "tables"] {
+            disk.overwrite_in_place(folder);
+        }
         prepare(tables, home.made)?;
         let table_settings = TableSettings {
             checkpoints_inline: threads::simulated().is_some(),

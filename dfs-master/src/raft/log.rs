@@ -521,7 +521,7 @@ impl Log {
         {
             let gone = self.segments.pop_front().expect("seen above");
             let recycled = recycle(&*self.disk, gone.sequence);
-            *there = recycled.is_ok();
+            *there = matches!(recycled, Ok(true));
             let name = segment_name(gone.sequence);
             recycled.map_err(|source| LogError::io("recycle", &name, source))?;
         }

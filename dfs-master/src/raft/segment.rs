@@ -127,13 +127,14 @@ pub(crate) fn begin_segment(
     Ok((file, crc))
 }
 
-/// Turns an obsolete segment into the spare, or removes it if a spare exists.
-pub(crate) fn recycle(disk: &dyn Disk, sequence: u32) -> io::Result<()> {
-    let name = segment_name(sequence);
-    if has_spare(disk) {
-        disk.remove(&name)
+/// Turns an obsolete segment into the spare, or removes it if a spare exists or its space cannot be
+/// overwritten. Returns whether a spare exists now.
+pub(crate) fn recycle(disk: &dyn Disk, sequence: u32) -> io::Result<bool> {
+    let (name, had_spare) = (segment_name(sequence), has_spare(disk));
+    if had_spare || !disk.overwrite_in_place(&name) {
+        disk.remove(&name).map(|()| had_spare)
     } else {
-        disk.rename(&name, SPARE)
+        disk.rename(&name, SPARE).map(|()| true)
     }
 }
 

@@ -14,7 +14,11 @@
 //! part of the reserve, which the log uses meanwhile.
 
 use super::room::{Room, low_water};
-use dfs_host::{disk::Disk, threads};
+use dfs_host::{
+    disk::{Disk, DiskFile},
+    threads,
+};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{io, sync::Arc};
 
 const RESERVE: &str = "reserve";
@@ -39,7 +43,7 @@ impl Reserve {
     /// The reserve as the last start left it; it is filled after the first measurement.
     pub fn open(disk: &dyn Disk, full: u64) -> io::Result<Reserve> {
         let held = match disk.open(RESERVE) {
-            Ok(file) => file.len()?,
+            Ok(file) => file.len()?.min(file.allocated().unwrap_or(u64::MAX)),
             Err(absent) if absent.kind() == io::ErrorKind::NotFound => 0,
             Err(other) => return Err(other),
         };
@@ -52,6 +56,21 @@ impl Reserve {
             read_only: false,
             of_group: None,
         })
+    }
+
+    /// Releases space on a full disk for a start, which writes before any tick can do so.
+    pub fn release_for_start(disk: &dyn Disk, full: u64) -> io::Result<()> {
+        let low = low_water(full);
+        if disk.space()?.free >= low / 4 {
+            return Ok(());
+        }
+        let file = disk.open(RESERVE)?;
+        // On btrfs, the file of an earlier build is one extent, which is freed only as a whole.
+        file.set_len(match disk.overwrite_in_place(RESERVE) {
+            true => file.len()?.saturating_sub(low / 2),
+            false => 0,
+        })?;
+        file.sync()
     }
 
     /// Whether only changes that free space are accepted.
@@ -151,16 +170,30 @@ impl Reserve {
             Err(other) => return Err(other),
         };
         if bytes > self.held {
-            file.reserve(0, bytes)?;
+            match file.reserve(0, bytes) {
+                Ok(()) if file.allocated().is_none_or(|taken| taken >= bytes) => {}
+                Err(error) if error.kind() != io::ErrorKind::Unsupported => return Err(error),
+                _ => write_noise(&*file, self.held, bytes)?,
+            }
         }
         file.set_len(bytes)
     }
 }
 
+/// Occupies `[from, to)` on a file system that cannot preallocate, and may compress.
+fn write_noise(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
+    let (mut random, mut noise) = (StdRng::seed_from_u64(from), vec![0u8; 64 << 10]);
+    for at in (from..to).step_by(noise.len()) {
+        random.fill(&mut noise[..]);
+        file.write_at(&[&noise], at)?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_host::disk::{DiskFile, SimulatedDisk};
+    use dfs_host::disk::SimulatedDisk;
 
     const MIB: u64 = 1 << 20;
 
@@ -242,6 +275,19 @@ mod tests {
             Reserve::open(&*disk, 4 * MIB).expect("opened").held().0,
             4 * MIB
         );
+    }
+
+    #[test]
+    fn a_start_releases_space_only_on_a_full_disk() {
+        let disk = SimulatedDisk::new(1, 16 * MIB);
+        watch(&mut Reserve::open(&*disk, 4 * MIB).expect("opened"), &*disk);
+        let free_at_start = || {
+            Reserve::release_for_start(&*disk, 4 * MIB).expect("released");
+            disk.space().expect("measured").free
+        };
+        assert_eq!(free_at_start(), 12 * MIB);
+        fill(&*disk.create("hog").expect("created"), 12 * MIB);
+        assert_eq!([free_at_start(), free_at_start()], [MIB / 2; 2]);
     }
 
     fn fill(file: &dyn DiskFile, bytes: u64) {

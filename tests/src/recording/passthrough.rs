@@ -514,6 +514,10 @@ impl Filesystem for Passthrough {
         reply: ReplyEmpty,
     ) {
         let grown = self.handle(fh).and_then(|(_, file)| {
+            if mode == libc::FALLOC_FL_KEEP_SIZE {
+                // No content changes, so there is nothing to record.
+                return crate::kernel::fallocate(&file, mode, offset, length);
+            }
             if mode != 0 || file.metadata()?.len() >= offset + length {
                 return Ok(());
             }
