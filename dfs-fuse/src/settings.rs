@@ -34,7 +34,7 @@ pub struct Settings {
     /// and their opposites, dirsync (no write-behind), nonempty (hide the directory's contents),
     /// owner_only or private (for this user only), plain_source (no `dfs@` in the mount table),
     /// snapdir=NAME or none (the hidden directory of snapshots), at=SNAPSHOT,
-    /// notify (inotify events for the changes of other mounts),
+    /// notify (inotify events for the changes of other mounts), context=LABEL (for SELinux),
     /// sloppy (ignore unknown options). nosuid, nodev and relatime are the default; there is no
     /// strictatime
     #[arg(short = 'o', long = "options", value_delimiter = ',')]

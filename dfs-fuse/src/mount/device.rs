@@ -35,7 +35,7 @@ pub(crate) enum AttachError {
     #[error("{FUSERMOUNT} is needed to mount as an ordinary user: install the package fuse3")]
     NoFusermount,
     /// fusermount3 refused.
-    #[error("{FUSERMOUNT} refused: {0}")]
+    #[error("{FUSERMOUNT} refused: {0}{hint}", hint = apparmor_hint(.0))]
     FusermountRefused(String),
     /// The kernel refused.
     #[error("the kernel refused the mount: {0}")]
@@ -106,11 +106,12 @@ fn attach_directly(
     options: &MountOptions,
 ) -> Result<(), Errno> {
     let data = format!(
-        "fd={device},rootmode={:o},user_id={},group_id={},default_permissions{}",
+        "fd={device},rootmode={:o},user_id={},group_id={},default_permissions{}{}",
         libc::S_IFDIR,
         nix::unistd::getuid(),
         nix::unistd::getgid(),
         if options.private { "" } else { ",allow_other" },
+        context(options),
     );
     nix::mount::mount(
         Some(source),
@@ -130,7 +131,11 @@ fn attach_by_fusermount(
     let mut words = options::words(options.flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV);
     words.push("default_permissions");
     words.extend(allow_other.then_some("allow_other"));
-    let words = format!("{},fsname={source},subtype=dfs", words.join(","));
+    let words = format!(
+        "{},fsname={source},subtype=dfs{}",
+        words.join(","),
+        context(options)
+    );
     let (ours, theirs) = UnixStream::pair()?;
     let mut fusermount = Command::new(FUSERMOUNT);
     fusermount.arg("-o").arg(words).arg("--").arg(dir);
@@ -152,6 +157,31 @@ fn attach_by_fusermount(
     }
 }
 
+/// The option with the SELinux label. Like mount(8), this omits it for a kernel without SELinux.
+fn context(options: &MountOptions) -> String {
+    let has_selinux =
+        || std::fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("selinuxfs"));
+    let label = options.context.as_ref().filter(|_| has_selinux());
+    label.map_or_else(String::new, |label| format!(",context=\"{label}\""))
+}
+
+/// mount(2) gives the privileged fusermount3 EACCES if a security module forbids the place.
+fn apparmor_hint(why: &str) -> &'static str {
+    match why.contains("mount failed: Permission denied") {
+        true => "; AppArmor may allow mounts only in places such as your home, /mnt and /tmp",
+        false => "",
+    }
+}
+
 fn refusal(stderr: &[u8]) -> AttachError {
     AttachError::FusermountRefused(String::from_utf8_lossy(stderr).trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_forbidden_place_names_apparmor() {
+        let error = super::refusal(b"fusermount3: mount failed: Permission denied\n");
+        assert!(error.to_string().contains("denied; AppArmor"));
+    }
 }

@@ -1,8 +1,8 @@
 //! Parses mount options in the syntax of mount(8) and /etc/fstab.
 //!
 //! Kernel options become flags, and options for mount(8) or systemd are ignored. Any other option
-//! is rejected, to catch typos, unless `sloppy` is among them. No option text reaches the kernel or
-//! fusermount3, which prevents injection.
+//! is rejected, to catch typos, unless `sloppy` is among them. No text but a checked SELinux label
+//! reaches the kernel or fusermount3, which prevents injection.
 
 use crate::{past::View, settings::Settings};
 use dfs_host::{monitor::MetricsAddress, settings::parse_bytes};
@@ -11,7 +11,7 @@ use nix::mount::MsFlags;
 use std::path::Path;
 
 /// Parsed mount options.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MountOptions {
     /// Flags of mount(2).
     pub(crate) flags: MsFlags,
@@ -25,6 +25,8 @@ pub(crate) struct MountOptions {
     pub(crate) is_past: bool,
     /// Watchers get events for the changes of other mounts.
     pub(crate) notify: bool,
+    /// The SELinux label of all files.
+    pub(crate) context: Option<String>,
 }
 
 impl MountOptions {
@@ -77,13 +79,32 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         plain_source: false,
         is_past: false,
         notify: false,
+        context: None,
     };
     let sloppy = options.iter().any(|option| option.trim() == "sloppy");
-    for option in options.iter().map(|option| option.trim()) {
+    let mut rest = options.iter().map(|option| option.trim()).peekable();
+    while let Some(option) = rest.next() {
         let personal = ["x-", "X-", "comment=", "user="]
             .iter()
             .any(|p| option.starts_with(p));
         if option.is_empty() || personal || IGNORED.contains(&option) {
+            continue;
+        }
+        if let Some(first) = option.strip_prefix("context=") {
+            // The commas between a label's categories have split it.
+            let mut parts = vec![first];
+            parts.extend(std::iter::from_fn(|| {
+                rest.next_if(|part| is_category(part))
+            }));
+            let label = parts.join(",").trim_matches('"').to_owned();
+            let is_plain = |c: char| c.is_ascii_alphanumeric() || "_:.,-".contains(c);
+            if label.is_empty()
+                || !label.chars().all(is_plain)
+                || !label.split(',').skip(1).all(is_category)
+            {
+                return Err(UnknownOption(option.to_owned()));
+            }
+            read.context = Some(label);
             continue;
         }
         match option {
@@ -103,6 +124,10 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         }
     }
     Ok(read)
+}
+
+fn is_category(part: &str) -> bool {
+    matches!(part.as_bytes(), [b'c', b'0'..=b'9', ..])
 }
 
 /// The folder that the last `identity=DIR` names.
@@ -267,6 +292,13 @@ mod tests {
     }
 
     #[test]
+    fn a_label_retains_its_categories() {
+        let read = read_all("context=\"u:r:file_t:s0:c1,c2\",nonempty").expect("all known");
+        assert_eq!(read.context.as_deref(), Some("u:r:file_t:s0:c1,c2"));
+        assert!(read.nonempty && check(&["context=a,suid".into()]).is_err());
+    }
+
+    #[test]
     fn typos_and_injected_options_are_refused() {
         for bad in [
             "noatme",
@@ -274,6 +306,7 @@ mod tests {
             "strictatime",
             "fsname=x",
             "fd=3",
+            "context=a\"b",
             "identity=",
             "metrics=on",
             "user_id=0",
