@@ -36,6 +36,8 @@ pub(crate) fn named(hosts: &[&str], typed: &str) -> Vec<usize> {
 pub(crate) const MASTER_PORT: u16 = 7400;
 /// The default port of a minion.
 pub(crate) const MINION_PORT: u16 = 7500;
+/// An address for documentation (RFC 3849), which only a default route covers.
+const DISTANT_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1);
 
 pub(crate) fn host_name() -> String {
     dfs_host::procfs::host_name().unwrap_or_else(|| "localhost".to_owned())
@@ -84,7 +86,8 @@ pub(crate) fn host_of(ip: IpAddr) -> String {
 /// The host that the installed minion advertises, or else a detected address.
 pub(crate) fn own_host() -> Option<String> {
     let minion = SettingsFile::open(&paths::settings().join("minion.toml")).ok();
-    let advertised = minion.and_then(|file| Some(split(&file.get("advertise")?)?.0.to_owned()));
+    let advertised =
+        minion.and_then(|file| Some(split(file.list("advertise").first()?)?.0.to_owned()));
     advertised
         .filter(|host| !is_wildcard(host))
         .or_else(detected_host)
@@ -109,19 +112,25 @@ pub(crate) fn current_host(status: &Status) -> Option<String> {
         .or_else(detected_host)
 }
 
-/// The source address of the default route, or of another route, or a global IPv6 address.
+/// The source address of a default route of either family, or of another route, or a global IPv6 address.
 fn detected_host() -> Option<String> {
     let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
-    let source = neighbour(&routes).and_then(|neighbour| {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-        socket.connect((neighbour, MASTER_PORT)).ok()?;
+    let source = |any: IpAddr, to: IpAddr| {
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect((to, MASTER_PORT)).ok()?;
         Some(socket.local_addr().ok()?.ip())
-    });
-    source.or_else(global_ipv6).map(host_of)
+    };
+    let best = neighbour(&routes);
+    let ipv4 = best.and_then(|(_, to)| source(Ipv4Addr::UNSPECIFIED.into(), to.into()));
+    let ipv6 = source(Ipv6Addr::UNSPECIFIED.into(), DISTANT_IPV6.into()).filter(
+        |ip| matches!(ip, IpAddr::V6(ip) if !ip.is_unicast_link_local() && !ip.is_loopback()),
+    );
+    let default = ipv4.filter(|_| best.is_some_and(|(is_default, _)| is_default));
+    default.or(ipv6).or(ipv4).or_else(global_ipv6).map(host_of)
 }
 
-/// An address on the best route: its gateway, or the first host of its network.
-fn neighbour(routes: &str) -> Option<Ipv4Addr> {
+/// Whether the best route is a default route, and its gateway or the first host of its network.
+fn neighbour(routes: &str) -> Option<(bool, Ipv4Addr)> {
     let ip = |hex| Some(u32::from_be(u32::from_str_radix(hex, 16).ok()?));
     let routes = routes.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -132,7 +141,9 @@ fn neighbour(routes: &str) -> Option<Ipv4Addr> {
         let neighbour = if gateway == 0 { network | 1 } else { gateway };
         Some((network != 0, metric.parse::<u32>().ok()?, neighbour))
     });
-    routes.min().map(|(_, _, neighbour)| neighbour.into())
+    routes
+        .min()
+        .map(|(is_narrow, _, neighbour)| (!is_narrow, neighbour.into()))
 }
 
 fn global_ipv6() -> Option<IpAddr> {
@@ -149,9 +160,12 @@ mod tests {
     #[test]
     fn the_default_route_with_the_lowest_metric_decides() {
         let bridge = "Iface Destination Gateway Flags RefCnt Use Metric\nbr0 000011AC 0 1 0 0 0\n";
-        assert_eq!(neighbour(bridge), Some(Ipv4Addr::new(172, 17, 0, 1)));
+        assert_eq!(
+            neighbour(bridge),
+            Some((false, Ipv4Addr::new(172, 17, 0, 1)))
+        );
         let all = format!("{bridge}wlan0 0 0100000A 3 0 0 600\neth0 0 0101A8C0 3 0 0 100\n");
-        assert_eq!(neighbour(&all), Some(Ipv4Addr::new(192, 168, 1, 1)));
+        assert_eq!(neighbour(&all), Some((true, Ipv4Addr::new(192, 168, 1, 1))));
         assert_eq!(neighbour(""), None);
     }
 }

@@ -55,9 +55,9 @@ pub struct Settings {
     #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = parse_address)]
     pub join: Vec<String>,
 
-    /// The HOST:PORT under which other machines reach this master. Default: as the other masters see it
-    #[arg(long, value_name = "ADDR", value_parser = parse_address)]
-    pub advertise: Option<String>,
+    /// Each HOST:PORT under which other machines reach this master; masters use the first. Default: as the other masters see it
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = parse_address)]
+    pub advertise: Vec<String>,
 
     /// Folder with the authority. Default: /var/lib/dfs/authority, or DATA/authority with another --data
     #[arg(long, value_name = "DIR", value_parser = parse_path)]

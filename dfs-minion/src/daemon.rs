@@ -403,9 +403,11 @@ fn advertised(
     host: &str,
 ) -> Result<Vec<String>, DaemonError> {
     let mut announced: Vec<String> = bound.iter().map(Address::to_string).collect();
-    if let Some(advertise) = &settings.advertise {
-        announced[0] = advertise.parse::<Address>()?.to_string();
-        check_advertise(&announced[0], masters)?;
+    if !settings.advertise.is_empty() {
+        for address in &settings.advertise {
+            check_advertise(address, masters)?;
+        }
+        announced = [&settings.advertise[..], &announced[1..]].concat();
     } else if let Address::Tcp(at) = &bound[0] {
         let everywhere = at
             .strip_prefix("0.0.0.0:")

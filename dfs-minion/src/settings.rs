@@ -27,9 +27,9 @@ pub struct Settings {
     #[arg(long, default_value = "127.0.0.1:7500", value_parser = parse_listen)]
     pub listen: String,
 
-    /// Address for peers to dial [default: the listen address; for 0.0.0.0 the host name]
-    #[arg(long, value_parser = parse_address)]
-    pub advertise: Option<String>,
+    /// Addresses for peers to dial, separated by commas [default: the listen address; for 0.0.0.0 the host name]
+    #[arg(long, value_delimiter = ',', value_parser = parse_address)]
+    pub advertise: Vec<String>,
 
     /// Unix socket for local peers, or "none" [default: `socket` in the first data directory]
     #[arg(long, value_parser = parse_socket)]

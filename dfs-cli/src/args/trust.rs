@@ -17,9 +17,10 @@ pub(crate) struct Machine {
     #[arg(long)]
     pub(crate) no_mount: bool,
 
-    /// Name or IP address under which other machines reach this one [default: detected]
-    #[arg(long, value_name = "HOST", value_parser = parse_host)]
-    pub(crate) advertise: Option<String>,
+    /// Names or IP addresses under which other machines reach this one, separated by commas, the
+    /// fastest first [default: detected]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
+    pub(crate) advertise: Vec<String>,
 }
 
 #[derive(Debug, Args)]

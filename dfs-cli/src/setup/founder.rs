@@ -51,7 +51,7 @@ impl Founder {
         let masters = vec![socket.to_string()];
         let trust = Trust::at(socket.clone()).await?;
         trust.require_socket().await?;
-        if args.advertise.is_none() && network::own_host().is_none() {
+        if args.advertise.is_empty() && network::own_host().is_none() {
             return Err(Obstacle::NoAddress.into());
         }
         let listen = vec![network::wildcard(network::free_port(MASTER_PORT))];
@@ -64,14 +64,21 @@ impl Founder {
         // A new authority revokes the identity of this link.
         let trust = Trust::at(socket).await?;
         let status = trust.admin.status_again().await?;
-        let address = master_address(&status, &masters[0], args.advertise.as_deref())?;
+        let address = master_address(
+            &status,
+            &masters[0],
+            args.advertise.first().map(String::as_str),
+        )?;
         let (host, _) = network::split(&address).expect("the address has a port");
         Ok(Founder {
             trust,
             route: Route {
                 masters,
-                host: host.to_owned(),
-                overrides: args.advertise.is_some(),
+                hosts: [host.to_owned()]
+                    .into_iter()
+                    .chain(args.advertise.iter().skip(1).cloned())
+                    .collect(),
+                overrides: !args.advertise.is_empty(),
             },
             address,
             bound: status.security.listen.join(","),

@@ -145,7 +145,7 @@ async fn of_installation(
     let mut site = Installation::open(&args.machine.data)?;
     let socket = match named {
         Some(address) => socket_of(address).await?,
-        None => start_master(&mut site, args.close).await?,
+        None => start_master(&mut site, args).await?,
     };
     let (name, was_mounted) = (super::own_name(), site.mount.daemon.runs());
     let founder = Founder::secure(socket, &name, &args.machine).await?;
@@ -179,12 +179,12 @@ async fn of_installation(
 }
 
 /// Starts the installed master unless it runs, and returns its socket.
-async fn start_master(site: &mut Installation, close: bool) -> Result<Address, Failure> {
+async fn start_master(site: &mut Installation, args: &args::Init) -> Result<Address, Failure> {
     if site.mastered().is_none() {
         if let Some((_, filesystem)) = site.memberships().pop() {
             return Err(Obstacle::Member(filesystem).into());
         }
-        if close {
+        if args.close {
             return Err(Obstacle::NothingToClose.into());
         }
         let settings = &mut site.master.settings;
@@ -199,7 +199,12 @@ async fn start_master(site: &mut Installation, close: bool) -> Result<Address, F
     }
     disks::hand_over(&paths::authority(), site.master.owner())?;
     if !site.master.runs_unmanaged() {
-        site.master.apply().await?;
+        if site.master.settings.is_changed() {
+            site.master.daemon.stop().await?;
+        }
+        super::master::advertise_several(&mut site.master, &args.machine.advertise)?;
+        site.master.save()?;
+        site.master.daemon.start().await?;
     }
     Ok(site.master_socket())
 }
@@ -321,7 +326,7 @@ fn next_steps(founder: &Founder, status: &Status, invitations: &[Invitation]) ->
             "To cut off all that have not joined: {sudo}dfs init --close"
         ));
     }
-    if network::is_loopback(&founder.route.host) {
+    if network::is_loopback(&founder.route.hosts[0]) {
         let mut ports = status
             .security
             .listen

@@ -5,7 +5,7 @@
 use super::rejoin;
 use super::{
     enrol::{Granted, Slot, group_of, redeem},
-    master, replace,
+    links, master, replace,
     report::Member,
     site::{self, Installation},
     start::{self, Route},
@@ -23,7 +23,7 @@ use dfs_host::{folder, paths};
 use dfs_proto::{
     error::FsError,
     id::FilesystemId,
-    wire::{DialError, Dialed, ServiceKind, dial_to_join},
+    wire::{DialError, Dialed, Keyring, ServiceKind, dial_to_join},
 };
 use dfs_trust::Credentials;
 use dfs_trust::{BadToken, Role, Token};
@@ -124,7 +124,11 @@ async fn verify(token: &mut Token) -> Result<(Dialed, FilesystemId), Failure> {
         tried += 1;
         match dial_to_join(&address.parse()?, token, ServiceKind::Join, DIAL_TIMEOUT).await {
             Ok(dialed) => match dialed.welcome.filesystem {
-                Some(filesystem) => return Ok((dialed, filesystem)),
+                Some(filesystem) => {
+                    // Later dials must not wait for the addresses of another network again.
+                    token.addresses[..tried].rotate_right(1);
+                    return Ok((dialed, filesystem));
+                }
                 None => errors.push(format!("{address} serves no file system")),
             },
             Err(DialError::NotLeader { masters, .. }) => {
@@ -159,6 +163,9 @@ async fn all_masters(token: &Token, granted: &Granted) -> Vec<String> {
     {
         let voters = group.masters.into_iter().filter(|one| one.role.votes());
         add_addresses(&mut masters, voters.map(|one| one.address));
+        let links = links::ask(&Keyring::of(identity.clone()), &masters).await;
+        let voters = links.unwrap_or_default().masters.into_iter();
+        add_addresses(&mut masters, voters.flat_map(|(_, addresses)| addresses));
     }
     masters
 }
@@ -197,6 +204,12 @@ async fn as_person(
         &slots[0].folder,
         &[all_masters(token, &granted).await.join(",")],
     );
+    // An administrator may need the identity to mend the links.
+    if granted.of(Role::Client).is_some() {
+        links::check(&granted.identities, &token.addresses)
+            .await
+            .inspect_err(advise_repeat)?;
+    }
     slots.iter().try_for_each(Slot::finish)?;
     Ok((
         Member {
@@ -235,12 +248,11 @@ async fn as_machine(
     let detected = master.link.local_ip().map(network::host_of);
     let mut route = Route {
         masters: token.addresses.clone(),
-        host: args
-            .advertise
-            .clone()
-            .or(detected)
-            .ok_or(Obstacle::NoAddress)?,
-        overrides: args.advertise.is_some() || replaces,
+        hosts: match args.advertise.is_empty() {
+            true => vec![detected.ok_or(Obstacle::NoAddress)?],
+            false => args.advertise.clone(),
+        },
+        overrides: !args.advertise.is_empty() || replaces,
     };
     let mut slots = vec![
         site.minion.slot(Role::Minion),
@@ -276,13 +288,13 @@ async fn as_machine(
     rejoin::drop_revoked(&site, &route.masters).await?;
     let member = start_daemons(&mut site, (&granted, is_changed), &route, args)
         .await
-        .inspect_err(|_| {
-            eprintln!(
-                "dfs: this machine is admitted; remedy the following, and repeat the command"
-            );
-        })?;
+        .inspect_err(advise_repeat)?;
     slots.iter().try_for_each(Slot::finish)?;
     Ok((member, granted))
+}
+
+fn advise_repeat(_: &Failure) {
+    eprintln!("dfs: this machine is admitted; remedy the following, and repeat the command");
 }
 
 /// Drops the slots that the token has nothing new for.
@@ -386,6 +398,7 @@ async fn start_daemons(
 ) -> Result<Member, Failure> {
     let master = match granted.of(Role::Master) {
         Some(identity) if !is_changed => {
+            master::advertise_several(&mut site.master, &args.advertise)?;
             site.master.daemon.start().await?;
             group_of(identity, &route.masters).await
         }
@@ -396,6 +409,7 @@ async fn start_daemons(
     if let Some(identity) = granted.of(Role::Minion) {
         minions.push(start::minion(&mut site.minion, identity, route).await?);
     }
+    links::check(&granted.identities, &route.masters).await?;
     if let Some(identity) = granted
         .identities
         .iter()

@@ -3,8 +3,9 @@
 use super::{
     disks,
     enrol::group_of,
+    links,
     site::{Installation, Part},
-    start::Route,
+    start::{Route, advertise},
 };
 use crate::{
     admin::leader,
@@ -64,8 +65,7 @@ pub(super) async fn start(
         }
     };
     if route.overrides {
-        part.settings
-            .set("advertise", format!("{}:{port}", route.host));
+        advertise(part, &route.hosts, port);
     }
     part.settings.set("join", route.masters.clone());
     for (key, value) in group.settings {
@@ -75,9 +75,24 @@ pub(super) async fn start(
         disks::hand_over(folder, part.owner())?;
     }
     part.apply().await?;
-    admitted(identity, route)
-        .await
+    links::unless_missing(identity, &route.masters, admitted(identity, route))
+        .await?
         .ok_or_else(|| Obstacle::NotEnlisted(part.daemon.log()).into())
+}
+
+/// Gives the master several addresses. The administrator restarts one that runs, because it may lead.
+pub(super) fn advertise_several(part: &mut Part, hosts: &[String]) -> Result<(), Failure> {
+    if hosts.len() < 2 {
+        return Ok(());
+    }
+    let before = part.settings.list("advertise");
+    let known = [before.clone(), part.settings.list("listen")].concat();
+    let port = known.iter().find_map(|at| network::split(at));
+    advertise(part, hosts, port.map_or(MASTER_PORT, |(_, port)| port));
+    if part.daemon.runs() && part.settings.list("advertise") != before {
+        eprintln!("dfs: the master advertises its new addresses once you restart it");
+    }
+    part.save()
 }
 
 /// Deletes the log of a former member, and an authority that the group may have renewed since.

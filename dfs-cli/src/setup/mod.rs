@@ -11,6 +11,7 @@ pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod keep;
 pub(crate) mod kubernetes;
+mod links;
 mod master;
 mod rejoin;
 mod replace;

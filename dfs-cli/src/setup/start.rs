@@ -1,6 +1,6 @@
 //! Completes the settings of a minion and a mount, and starts them. Settings that work stay.
 
-use super::{disks, enrol::is_accepted, report::Storage, site::Part};
+use super::{disks, enrol::is_accepted, links, report::Storage, site::Part};
 use crate::{
     failure::{Failure, machine},
     mounts::{self, State, clusters},
@@ -20,10 +20,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The addresses between this machine and its cluster.
 pub(super) struct Route {
     pub(super) masters: Vec<String>,
-    /// The host under which peers reach this machine.
-    pub(super) host: String,
-    /// Whether `host` replaces an existing `advertise`.
+    /// The hosts under which peers reach this machine; at least one.
+    pub(super) hosts: Vec<String>,
+    /// Whether `hosts` replace an existing `advertise`.
     pub(super) overrides: bool,
+}
+
+/// Sets a daemon's `advertise`.
+pub(super) fn advertise(part: &mut Part, hosts: &[String], port: u16) {
+    let addresses = Vec::from_iter(hosts.iter().map(|host| format!("{host}:{port}")));
+    match &addresses[..] {
+        [only] => part.settings.set("advertise", only.clone()),
+        _ => part.settings.set("advertise", addresses),
+    }
 }
 
 /// Points a daemon at the master, unless its settings already do.
@@ -63,8 +72,8 @@ pub(super) async fn minion(
     });
     let spaces = part.data.iter().flat_map(statvfs);
     Ok(Storage {
-        minion: registered
-            .await
+        minion: links::unless_missing(identity, &route.masters, registered)
+            .await?
             .map_err(|_| Obstacle::NotRegistered(part.daemon.log()))?,
         data: part.data.clone(),
         bytes_free: spaces
@@ -92,8 +101,7 @@ async fn expose(part: &mut Part, route: &Route) -> Result<(), Failure> {
         }
     };
     if route.overrides || needs_host && part.settings.get("advertise").is_none() {
-        part.settings
-            .set("advertise", format!("{}:{port}", route.host));
+        advertise(part, &route.hosts, port);
     }
     Ok(())
 }

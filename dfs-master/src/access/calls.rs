@@ -4,6 +4,7 @@ use super::{external, join, revoke, rights};
 use super::{rejoin, revoke::Terms};
 use crate::{
     leader::Leader,
+    machines::links,
     trust::{Access, init, renewal},
 };
 use dfs_host::task;
@@ -13,7 +14,7 @@ use dfs_proto::{
     error::FsError,
     service::{
         AUDIT_ENTRIES_PER_ANSWER_MAX, Actor, Admitted, Application, AuditEntry, IdentityStatus,
-        Invite, Join, Renewal, RenewalStep, Revocation, Rights, Security, Trust,
+        Invite, Join, Links, Renewal, RenewalStep, Revocation, Rights, Security, Trust,
     },
     wire::Listener,
 };
@@ -97,6 +98,14 @@ impl Trust for TrustService {
 
     async fn invite(self, _: Context, invite: Invite) -> Result<Secret<String>, FsError> {
         rights::invite(&self.leader, &self.access, invite, None).await
+    }
+
+    async fn links(self, _: Context) -> Result<Links, FsError> {
+        Ok(links::of(
+            &self.leader,
+            self.access.principal().map(|caller| caller.id),
+        )
+        .await)
     }
 
     async fn identities(self, _: Context) -> Result<Vec<IdentityStatus>, FsError> {

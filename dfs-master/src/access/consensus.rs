@@ -184,6 +184,11 @@ impl Consensus for ConsensusService {
         Ok((own, self.member.peer_report()))
     }
 
+    async fn further_addresses(self, _: Context) -> Result<Vec<String>, FsError> {
+        self.check()?;
+        Ok(self.member.further_addresses(self.member.id()))
+    }
+
     async fn shortage(self, _: Context) -> Result<Option<u64>, FsError> {
         self.check()?;
         Ok(self.member.room.lock().and_then(|room| room.shortage()))

@@ -22,6 +22,9 @@ pub(super) async fn invite(
     if invite.addresses.is_empty() {
         invite.addresses = trust.secrets.ports.lock().clone();
     }
+    let mut further = leader.member.further_addresses(leader.member.id());
+    further.retain(|at| !invite.addresses.contains(at));
+    invite.addresses.extend(further);
     check(&invite).map_err(|why| FsError::Invalid(why.to_owned()))?;
     if invite.roles.contains(&Role::Master) && !leader.host.group.has_several_voters() {
         check_growth(leader).map_err(FsError::Invalid)?;

@@ -46,6 +46,8 @@ pub struct Leader {
     pub checks: Runs,
     /// The links to minions that have failed twice in a row.
     pub reach: parking_lot::Mutex<Reach>,
+    /// The addresses of each new minion that has not been reached yet.
+    pub newcomers: parking_lot::Mutex<BTreeMap<dfs_trust::IdentityId, Vec<String>>>,
     /// The IP address at which another machine has last reached this one.
     pub own_ip: parking_lot::Mutex<Option<std::net::IpAddr>>,
     /// Held from the reading of an absence until its change is logged.
@@ -86,6 +88,7 @@ impl Leader {
             activity: Activity::new(leadership.now()),
             checks: Runs::default(),
             reach: Default::default(),
+            newcomers: Default::default(),
             own_ip: Default::default(),
             announcing: Default::default(),
             describing: Default::default(),

@@ -4,6 +4,7 @@ pub(crate) mod absence;
 pub(crate) mod duties;
 pub(crate) mod events;
 mod hindrances;
+pub(crate) mod links;
 mod list;
 pub(crate) mod mounts;
 pub(crate) mod notify;

@@ -27,7 +27,7 @@ pub(crate) struct Prober {
 }
 
 /// Credentials with which minions dial each other on request. Their number belongs to no identity.
-fn keyring(leader: &Leader) -> Keyring {
+pub(super) fn keyring(leader: &Leader) -> Keyring {
     let admin = Principal {
         id: IdentityId::of(0, 1),
         role: Role::Admin,

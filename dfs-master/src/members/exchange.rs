@@ -15,7 +15,7 @@ use dfs_proto::{
 };
 use dfs_proto::{
     service::{Holder, LinkFault, PeerReport},
-    wire::{Padding, RELAY_REVISION},
+    wire::{LINKS_REVISION, Padding, RELAY_REVISION},
 };
 use futures::future::join_all;
 use std::{
@@ -126,6 +126,16 @@ impl Member {
         }
     }
 
+    /// Fetches a master's further addresses. Returns its process, for which they stay valid.
+    async fn fetch_addresses(&self, address: &str, (id, process): (u32, u64)) -> Option<u64> {
+        let link = self.host.group.peers.revised_link(address).await.ok()?;
+        if link.revision >= LINKS_REVISION {
+            let further = link.client.further_addresses(within(TIMEOUT)).await;
+            self.further.lock().insert(id, further.ok()?.ok()?);
+        }
+        Some(process)
+    }
+
     /// Records a failed exchange, and returns the reason of a refusal.
     fn note_failure(&self, address: &str, failed: Failed) -> Option<String> {
         self.host.group.peers.miss(address);
@@ -157,6 +167,7 @@ impl Member {
     /// Exchanges states with one address. Never returns.
     pub(super) async fn keep_in_touch(self: Arc<Self>, address: String) {
         let (mut padding, mut last, mut synced) = (Padding::default(), None, 0);
+        let mut fetched = None;
         loop {
             let appended = self.host.group.appended();
             let refusal = match self.exchange(&address, &mut padding).await {
@@ -169,7 +180,11 @@ impl Member {
                     {
                         padding = Padding::default();
                     }
-                    drop(self.hear(theirs, Contact::Answer(address.clone())));
+                    let (id, process) = (theirs.0.member, theirs.0.process);
+                    let heard = self.hear(theirs, Contact::Answer(address.clone()));
+                    if heard.is_ok() && fetched != Some(process) {
+                        fetched = self.fetch_addresses(&address, (id, process)).await;
+                    }
                     None
                 }
                 Err(failed) => {

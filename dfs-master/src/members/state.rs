@@ -50,6 +50,8 @@ pub struct Member {
     pub(super) admitted: Mutex<Option<Remembered>>,
     /// The addresses at which other masters have reached it, each with the latest time.
     pub(super) dialed: Mutex<BTreeMap<String, Duration>>,
+    /// The addresses that each other master advertises after its first.
+    pub(super) further: Mutex<BTreeMap<u32, Vec<String>>>,
     /// The masters that the tables show as revoked.
     pub(super) revoked: Mutex<BTreeSet<IdentityId>>,
     pub(super) is_full: AtomicBool,
@@ -136,6 +138,7 @@ impl Member {
             found,
 
             dialed: Mutex::default(),
+            further: Mutex::default(),
             revoked: Mutex::default(),
             is_full: AtomicBool::new(false),
             room: Mutex::default(),
@@ -189,9 +192,24 @@ impl Member {
     pub(super) fn stated_address(&self) -> String {
         let ports = self.secrets.ports.lock();
         let is_loopback = |at: &&String| socket_of(at).is_some_and(|at| at.ip().is_loopback());
-        let advertised = self.host.settings.advertise.as_ref();
+        let advertised = self.host.settings.advertise.first();
         let stated = advertised.or_else(|| ports.iter().min_by_key(is_loopback));
         stated.unwrap_or(&self.local_address).clone()
+    }
+
+    /// The addresses that a member advertises after its first, as far as this master knows.
+    pub fn further_addresses(&self, id: u32) -> Vec<String> {
+        match id == self.id() {
+            true => self
+                .host
+                .settings
+                .advertise
+                .iter()
+                .skip(1)
+                .cloned()
+                .collect(),
+            false => self.further.lock().get(&id).cloned().unwrap_or_default(),
+        }
     }
 
     /// The state for other masters. Reads no table, so it also works while an image is installed.

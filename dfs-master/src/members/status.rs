@@ -123,7 +123,12 @@ impl Member {
         let peers = &self.host.group.peers;
         masters
             .iter()
-            .map(|one| peers.address(one.member, &one.address))
+            .flat_map(|one| {
+                let first = peers.address(one.member, &one.address);
+                [first]
+                    .into_iter()
+                    .chain(self.further_addresses(one.member))
+            })
             .collect()
     }
 }

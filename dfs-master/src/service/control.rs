@@ -35,7 +35,7 @@ pub struct ControlService {
     pub reports: Arc<Mutex<HashMap<MinionId, (u32, BlockId)>>>,
     admission: Arc<Mutex<Admission>>,
     /// The caller's IP address.
-    from: Option<IpAddr>,
+    pub(crate) from: Option<IpAddr>,
 }
 
 impl ControlService {

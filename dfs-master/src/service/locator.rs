@@ -77,11 +77,17 @@ impl LocatorService {
                 .as_ref()
                 .map(|trust| trust.ids.epoch())
                 .filter(|_| is_present);
+            let mut addresses = membership.addresses();
+            // Callers take several addresses for a group.
+            if addresses.len() > 1 {
+                let members = membership.members.keys();
+                addresses.extend(members.flat_map(|id| member.further_addresses(*id)));
+            }
             let located = Located {
                 filesystem: host.filesystem,
                 lineage: host.group.peers.lineage(),
                 index: membership.index,
-                addresses: membership.addresses(),
+                addresses,
                 epoch,
             };
             let (now, mark) = (Instant::now(), epoch.and_then(|_| member.mark()));

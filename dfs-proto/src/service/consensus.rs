@@ -260,4 +260,7 @@ pub trait Consensus {
 
     /// Writes to the log's disk, and syncs. Since revision 12.
     async fn try_write() -> Result<(), FsError>;
+
+    /// The addresses that this master advertises after its first. Since revision 12.
+    async fn further_addresses() -> Result<Vec<String>, FsError>;
 }

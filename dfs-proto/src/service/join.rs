@@ -9,6 +9,17 @@ use dfs_trust::IdentityId;
 use dfs_trust::{Certificates, JoinSecret, KeyRequest, Principal, Role};
 use serde::{Deserialize, Serialize};
 
+/// The links that a member needs. Each daemon comes with its machine's name and all its addresses.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Links {
+    /// The voters that answer, the leader first.
+    pub masters: Vec<(String, Vec<String>)>,
+    /// The minions that the leader has just reached.
+    pub minions: Vec<(MinionId, String, Vec<String>)>,
+    /// The machines that have just failed to reach the caller's minion, each with the cause.
+    pub inbound: Vec<(String, String)>,
+}
+
 /// A machine's request for identities.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Application {

@@ -17,7 +17,7 @@ pub struct Located {
     pub lineage: u64,
     /// The log index of the committed membership.
     pub index: u64,
-    /// The addresses of its members; none for a master that was always alone.
+    /// The addresses of its members, then their further ones; none for a master that was always alone.
     pub addresses: Vec<String>,
     /// This master's epoch, while it serves as the leader.
     pub epoch: Option<u64>,

@@ -50,7 +50,7 @@ pub use history::{
 pub use identity::{
     Actor, AuditEntry, IdentityState, IdentityStatus, Protection, Rights, Security,
 };
-pub use join::{Admitted, Application, Join, JoinClient, JoinRequest, JoinResponse};
+pub use join::{Admitted, Application, Join, JoinClient, JoinRequest, JoinResponse, Links};
 pub use locator::{
     Findings, GroupStatus, Located, Locator, LocatorClient, LocatorRequest, LocatorResponse,
     MasterRole, MasterStatus, Outlook, Question,

@@ -141,4 +141,7 @@ pub trait Trust {
 
     /// Lets a client set quotas and policies strictly below its subtree, and take snapshots.
     async fn let_manage(client: IdentityId) -> Result<(), FsError>;
+
+    /// Names the daemons that the caller must reach, and dials the caller's minion. Since revision 12.
+    async fn links() -> Result<super::join::Links, FsError>;
 }

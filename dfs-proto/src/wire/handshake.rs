@@ -53,6 +53,8 @@ pub const WATCH_REVISION: u8 = 11;
 pub const DISTANCE_REVISION: u8 = 11;
 /// The first revision with resets in parts.
 pub const MANY_LOCKS_REVISION: u8 = 12;
+/// The first revision with further addresses of masters, and with the trial of a machine's links.
+pub const LINKS_REVISION: u8 = 12;
 /// The first revision in which a master states its room, and tries its disk on request.
 pub const ROOM_REVISION: u8 = 12;
 /// The first revision that reports the size of the files and the full quotas.

@@ -6,6 +6,7 @@ use super::{
     table::Call,
 };
 use crate::{
+    machines::links,
     service::ControlService,
     standby::{Proof, stream},
     trust::capability,
@@ -62,6 +63,10 @@ impl Guarded<ControlService> {
                 ref mut registration,
                 accept_new_disks,
             } => {
+                let reached = links::admit(&guard.leader, identity, registration, service.from);
+                if let Err(error) = reached.await {
+                    return Ok(ControlResponse::Register(Err(error)));
+                }
                 let registering = guard.shared.registering.lock().await;
                 match guard.number_for(identity, registration, accept_new_disks) {
                     Ok(minion) => registration.minion = minion,

@@ -111,7 +111,7 @@ permit! { TrustRequest, TrustResponse,
         Close, Invite, Identities, SetRights, Revoke, Confirm, Audit, RenewAuthority, AddClient,
         InviteMany, CancelInvites, Retire, LetManage,
     ],
-    [CLIENT, MINION, MASTER, ADMIN] => [Renew],
+    [CLIENT, MINION, MASTER, ADMIN] => [Renew, Links],
 }
 
 // The token authorizes this call.

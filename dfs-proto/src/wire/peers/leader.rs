@@ -160,7 +160,15 @@ impl Knowledge {
         if let Some(old) = self.leader.as_mut().filter(|_| is_group) {
             let order = (lineage, epoch).cmp(&(old.lineage, old.epoch));
             old.answers |= old.address == *address && order.is_eq();
-            let is_shorter = old.address.is_relayed() && !address.is_relayed();
+            // Of a master's addresses, the earlier one is preferred.
+            let rank = |at: &Address| {
+                located
+                    .addresses
+                    .iter()
+                    .position(|one| *one == at.to_string())
+            };
+            let is_shorter = old.address.is_relayed() && !address.is_relayed()
+                || rank(address).is_some_and(|new| Some(new) < rank(&old.address));
             if order.is_lt() || order.is_eq() && old.answers && !is_shorter {
                 return true;
             }
@@ -182,6 +190,14 @@ impl Knowledge {
             .seen()
             .map(|(_, signed)| signed)
             .filter(|signed| signed.mark.lineage == located.lineage);
+        // A master that has just started does not know the further addresses of the others.
+        if let Some(known) = &self.group
+            && (known.lineage, known.index) == (located.lineage, located.index)
+            && masters.len() > 1
+        {
+            masters.retain(|at| !known.masters.contains(at));
+            masters = [&known.masters[..], &masters].concat();
+        }
         // A restored master names no address, and is found at one of the earlier ones.
         if let Some(earlier) = self.group.take().filter(|_| masters.is_empty()) {
             masters = earlier.masters;
@@ -294,5 +310,19 @@ mod tests {
         knowledge.miss(&at("a"));
         knowledge.hear(&at("d"), &said(0, 10, "dbc", Some(2)));
         assert_eq!(knowledge.target(), Some(&[at("d")][..]));
+    }
+
+    #[test]
+    fn further_addresses_last_as_long_as_the_membership_and_yield_to_the_first() {
+        let mut knowledge = Knowledge::new(vec![at("A")], None);
+        knowledge.hear(&at("B"), &said(0, 9, "abcABC", Some(2)));
+        knowledge.hear(&at("A"), &said(0, 9, "abcA", None));
+        assert_eq!(knowledge.polled().len(), 6);
+        for from in ["b", "B"] {
+            knowledge.hear(&at(from), &said(0, 9, "abcABC", Some(2)));
+            assert_eq!(knowledge.target(), Some(&[at("b")][..]));
+        }
+        knowledge.hear(&at("b"), &said(0, 10, "abdAB", Some(2)));
+        assert!(!knowledge.polled().contains(&at("C")));
     }
 }

@@ -165,7 +165,11 @@ impl<C: Client> Peer<C> {
         };
         let wait = self.settings.dial_wait;
         timeout(wait, dialing).await.unwrap_or_else(|_| {
-            Err(match self.addresses.last().cloned() {
+            let port = self
+                .addresses
+                .iter()
+                .rfind(|at| matches!(at, Address::Tcp(_)));
+            Err(match port.or(self.addresses.last()).cloned() {
                 Some(address) => DialError::TimedOut {
                     address,
                     timeout: wait,

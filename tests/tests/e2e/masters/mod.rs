@@ -4,6 +4,7 @@ mod costs;
 mod disks;
 mod failover;
 mod halves;
+mod links;
 mod machines;
 mod members;
 mod past;

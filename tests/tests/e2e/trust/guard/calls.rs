@@ -222,6 +222,7 @@ pub(super) fn trust() -> Calls<TrustRequest> {
         [Admin] InviteMany { invite: Invite { roles: vec![], rights, addresses: vec![], machine: None }, machines: 1, lifetime: Default::default() }
         [Admin] CancelInvites {}
         [Admin] LetManage { client: IdentityId(99) }
+        [Client, Minion, Master, Admin] Links {}
         [Admin] Retire { identities: vec![], lose_blocks: false }
     }
 }
