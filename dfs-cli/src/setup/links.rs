@@ -11,8 +11,8 @@ use dfs_proto::{
     id::MinionId,
     service::{Links, LocatorClient, TrustClient},
     wire::{
-        Address, Client, DialError, Dialed, Greeting, Keyring, LINKS_REVISION, ServiceKind,
-        dial_as, within,
+        Address, Client, DialError, Dialed, Greeting, Keyring, LINKS_REVISION, Revised,
+        ServiceKind, dial_as, within,
     },
 };
 use dfs_trust::{Credentials, IdentityId, Role};
@@ -109,10 +109,11 @@ pub(super) async fn unless_missing<T>(
 /// Asks the leader, whose entry also gets the address that has answered. An earlier build names no link.
 pub(super) async fn ask(keyring: &Keyring, masters: &[String]) -> Result<Links, String> {
     let (address, dialed) = dial_any(keyring, masters, ServiceKind::Trust, None).await?;
-    if dialed.link.revision < LINKS_REVISION {
+    let Revised { client, revision } = Revised::<TrustClient>::over(dialed.link);
+    if revision < LINKS_REVISION {
         return Ok(Links::default());
     }
-    let answer = TrustClient::over(dialed.link).links(soon()).await;
+    let answer = client.links(soon()).await;
     let mut links = answer
         .map_err(|error| error.to_string())?
         .map_err(|error| error.to_string())?;
