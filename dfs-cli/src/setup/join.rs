@@ -204,12 +204,9 @@ async fn as_person(
         &slots[0].folder,
         &[all_masters(token, &granted).await.join(",")],
     );
-    // An administrator may need the identity to mend the links.
-    if granted.of(Role::Client).is_some() {
-        links::check(&granted.identities, &token.addresses)
-            .await
-            .inspect_err(advise_repeat)?;
-    }
+    links::check(&granted.identities, &token.addresses)
+        .await
+        .inspect_err(advise_repeat)?;
     slots.iter().try_for_each(Slot::finish)?;
     Ok((
         Member {

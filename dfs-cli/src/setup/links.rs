@@ -43,7 +43,11 @@ type Fault = (String, String);
 /// Fails with the links that a machine with these identities lacks.
 pub(super) async fn check(identities: &[Credentials], masters: &[String]) -> Result<(), Failure> {
     let of = |role| identities.iter().find(|one| one.principal().role == role);
-    let Some(identity) = of(Role::Minion).or(identities.first()) else {
+    // A mere administrator needs no link but the one to the leader.
+    let Some(identity) = [Role::Minion, Role::Client, Role::Master]
+        .into_iter()
+        .find_map(of)
+    else {
         return Ok(());
     };
     let (keyring, master) = (
@@ -106,7 +110,7 @@ pub(super) async fn unless_missing<T>(
     }
 }
 
-/// Asks the leader, whose entry also gets the address that has answered. An earlier build names no link.
+/// Asks the leader, whose entry begins with the address that has answered. An earlier build names no link.
 pub(super) async fn ask(keyring: &Keyring, masters: &[String]) -> Result<Links, String> {
     let (address, dialed) = dial_any(keyring, masters, ServiceKind::Trust, None).await?;
     let Revised { client, revision } = Revised::<TrustClient>::over(dialed.link);
@@ -117,10 +121,12 @@ pub(super) async fn ask(keyring: &Keyring, masters: &[String]) -> Result<Links, 
     let mut links = answer
         .map_err(|error| error.to_string())?
         .map_err(|error| error.to_string())?;
-    if let Some((_, addresses)) = links.masters.first_mut()
-        && !addresses.contains(&address)
-    {
-        addresses.push(address);
+    if let Some((_, addresses)) = links.masters.first_mut() {
+        // The first address of a lone master may be a wildcard.
+        *addresses = [address]
+            .into_iter()
+            .chain(addresses.drain(..).skip(1))
+            .collect();
     }
     Ok(links)
 }
