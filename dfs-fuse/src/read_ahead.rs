@@ -1,9 +1,8 @@
-//! Fails the kernel's read-ahead where its reply would do harm.
+//! Fails the kernel's read-ahead if it stalls.
 //!
 //! No program sees that error. The kernel requests each page that it needs again, in the program's own
 //! thread. That request takes none of the connection's background slots, and must not fail.
 
-use crate::forget::TrackedRequest;
 use dfs_client::{Error, Program};
 use dfs_host::{disk::page_bytes, procfs};
 use nix::{errno::Errno, sys::signal::kill, unistd::Pid};
@@ -55,25 +54,9 @@ fn is_read_ahead(size: u32, thread: i32) -> bool {
     u64::from(size) > page_bytes() || procfs::read(thread, "wchan").is_some_and(awaits_page)
 }
 
-/// Whether a program could read the zeros with which the kernel pads `len` bytes to `size`.
-///
-/// A missing page shows that the kernel's size is too large. `fuse_read_update_size` lowers it only if
-/// nothing has overtaken the request, so read-ahead makes way for a fresh one. If that is overtaken
-/// too, an interrupted call is better than wrong bytes.
-pub(crate) fn exposes_padding(request: &TrackedRequest, size: u32, len: usize) -> bool {
-    let (size, page) = (u64::from(size), page_bytes());
-    if len as u64 + page > size {
-        return false;
-    }
-    request.note_shrunk();
-    size > page || request.is_overtaken()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forget::{Asks, Invalidator};
-    use dfs_proto::{extent::FileRange, id::InodeId};
     use futures::future::join_all;
 
     /// Returns how many of `count` reads fail, which each wait for a minute.
@@ -95,17 +78,5 @@ mod tests {
         assert_eq!(failures(100, own, 1).await, 0);
         assert_eq!(failures(100, 0, 2).await, 0, "a hidden thread");
         assert_eq!(failures(100, 1 << 30, 1).await, 100, "no such thread");
-    }
-
-    #[test]
-    fn only_a_fresh_request_of_one_page_learns_that_the_page_is_gone() {
-        let page = u32::try_from(page_bytes()).unwrap();
-        let (invalidator, inode) = (Invalidator::default(), InodeId(7));
-        let request = invalidator.looks(inode, Asks::Pages(FileRange::default()));
-        assert!(exposes_padding(&request, 2 * page, page as usize));
-        assert!(!exposes_padding(&request, page, 0));
-        invalidator.attributes(inode);
-        assert!(exposes_padding(&request, page, 0));
-        assert!(!exposes_padding(&request, page, 1));
     }
 }

@@ -29,6 +29,13 @@ impl Adapter {
         let looking = self.invalidator.looks(asked.inode, Asks::Attributes);
         // sendfile and splice never ask, and rely on the size from a stat.
         let for_size = for_size || self.dfs.is_open_and_changing(asked.inode);
+        // A raise can wait for the read that waits for a visitor.
+        let for_size = for_size
+            && !self
+                .invalidator
+                .places()
+                .visitors
+                .contains(&retries::thread());
         let is_news = |attr: Attr| !self.invalidator.has_size(asked.inode, attr.size);
         let step = self
             .invalidator

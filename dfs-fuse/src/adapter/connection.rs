@@ -86,6 +86,7 @@ impl Adapter {
                     opener: 0,
                     has_no_turn: false.into(),
                     has_joined: false.into(),
+                    truncations: 0.into(),
                 });
             }
         }

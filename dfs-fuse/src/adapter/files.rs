@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     attr, caller,
-    forget::{Asks, BufferedWrite, Invalidator, TrackedRequest},
+    forget::{Asks, BufferedWrite, Invalidator},
     metrics::Verb,
-    read_ahead, retries,
+    retries,
 };
 use bytes::Bytes;
 use dfs_client::{Error, OpenFile, OpenHow, Opened, Seek, Waiting};
@@ -198,6 +198,7 @@ impl Adapter {
                     opener: retries::thread(),
                     has_no_turn: false.into(),
                     has_joined: false.into(),
+                    truncations: opened.attr.truncations.into(),
                 };
                 record_appends(&held.file, how_opened);
                 reply.opened(files.hold(held), flags);
@@ -265,6 +266,7 @@ impl Adapter {
                     opener: retries::thread(),
                     has_no_turn: false.into(),
                     has_joined: false.into(),
+                    truncations: attr.truncations.into(),
                 });
                 let mut opened = (handle, direct_flags(flags));
                 opened.1.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
@@ -300,35 +302,42 @@ impl Adapter {
             true => held.file.try_read_kept(offset, size),
             false => held.file.try_read(offset, size),
         };
-        let fill = fills_pages.then_some(size);
         match cached {
-            Some(Ok(bytes)) => {
+            Some(Ok(bytes))
+                if !fills_pages || !held.may_expose_padding(&self.dfs, size, &bytes) =>
+            {
                 // Update atime before the reply, so that the next stat sees it.
                 if counted {
                     self.dfs.accessed(asked.inode);
                 }
                 self.answers.metrics.data_hit(asked, bytes.len() as u64);
-                send_data(reply, &bytes, fill, &looking);
+                reply.data(&bytes);
             }
             Some(Err(error)) => self.answers.refuse(asked, reply, &error),
-            None => {
+            _ => {
                 let (dfs, metrics) = (self.dfs.clone(), self.answers.metrics.clone());
+                let (client, follower) = (dfs.clone(), self.follower.clone());
                 let work = async move {
-                    match fills_pages {
+                    let bytes = match fills_pages {
                         true => {
-                            read_ahead::unless_stalled(size, held.file.read_kept(offset, size))
-                                .await
+                            held.fill((&client, &follower, &looking), offset, size)
+                                .await?
                         }
-                        false => held.file.read(offset, size).await,
-                    }
+                        false => Some(held.file.read(offset, size).await?),
+                    };
+                    Ok((bytes, looking))
                 };
-                self.answers.later(asked, reply, work, move |reply, bytes| {
-                    if counted {
-                        dfs.accessed(asked.inode);
-                    }
-                    metrics.read(asked, bytes.len() as u64);
-                    send_data(reply, &bytes, fill, &looking);
-                });
+                self.answers
+                    .later(asked, reply, work, move |reply, (bytes, _looking)| {
+                        let Some(bytes) = bytes else {
+                            return reply.error(Errno::EINTR);
+                        };
+                        if counted {
+                            dfs.accessed(asked.inode);
+                        }
+                        metrics.read(asked, bytes.len() as u64);
+                        reply.data(&bytes);
+                    });
             }
         }
     }
@@ -506,14 +515,6 @@ impl Adapter {
                 Some(at) => reply.offset(i64::try_from(at).unwrap_or(i64::MAX)),
                 None => reply.error(Errno::ENXIO),
             });
-    }
-}
-
-/// Answers a read. `fill` is its size if it fills pages.
-fn send_data(reply: ReplyData, bytes: &[u8], fill: Option<u32>, request: &TrackedRequest) {
-    match fill.is_some_and(|size| read_ahead::exposes_padding(request, size, bytes.len())) {
-        true => reply.error(Errno::EINTR),
-        false => reply.data(bytes),
     }
 }
 

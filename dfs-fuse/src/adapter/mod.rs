@@ -12,6 +12,7 @@ mod filesystem;
 mod lmdb;
 mod locks;
 mod names;
+mod padding;
 mod ranges;
 mod requester;
 mod shared;

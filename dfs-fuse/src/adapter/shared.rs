@@ -32,7 +32,7 @@ use std::{
     os::unix::ffi::OsStrExt,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
 };
 
@@ -133,6 +133,8 @@ pub(crate) struct HeldFile {
     pub(super) has_no_turn: AtomicBool,
     /// Whether it already has the shared lock that LMDB requests next.
     pub(super) has_joined: AtomicBool,
+    /// The file's count of truncations that the kernel's size is known to reflect.
+    pub(super) truncations: AtomicU32,
 }
 
 impl Adapter {

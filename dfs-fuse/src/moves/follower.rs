@@ -5,6 +5,7 @@
 //! Other directories cost nothing until they are used.
 
 use super::{
+    end::End,
     used,
     visitor::{Site, Visitor},
 };
@@ -35,6 +36,9 @@ const VISITORS_MAX: usize = 4;
 
 /// A repeated call also awaits so many recent directories, because it may name a second moved one.
 const RECENT_MAX: usize = 32;
+
+/// A read waits this long for a visitor before it starts again. Its page may block a recall meanwhile.
+const END_WAIT: Duration = Duration::from_secs(1);
 
 /// The attempts to reach a directory that keeps moving.
 const ATTEMPTS: usize = 8;
@@ -92,6 +96,24 @@ impl Follower {
             sleep(pause).await;
             let _ = timeout(SEARCH_INTERVAL, self.invalidator.moving()).await;
         }
+    }
+
+    /// Lowers the kernel's size of a file. Returns whether it is within `end`, or `None` if no visitor
+    /// can reach the file.
+    pub(crate) async fn follow_end(&self, end: End) -> Option<bool> {
+        let site = self.site.get()?;
+        let work = async {
+            self.invalidator.follow_sizes().await;
+            let _permit = self.visitors.acquire().await.ok()?;
+            let device = site.device.clone();
+            match spawn_blocking(move || end.find(&device)).await.ok()? {
+                Some((_, size)) if size <= end.offset => Some(true),
+                _ => Visitor::refresh(site, self.invalidator.clone(), end)
+                    .await
+                    .ok(),
+            }
+        };
+        timeout(END_WAIT, work).await.unwrap_or(Some(false))
     }
 
     /// A lookup of the old name drops the entry, even after a visit. Another visit restores it.

@@ -2,8 +2,12 @@
 //!
 //! The process reads one line of JSON for each step, and answers with one byte: an errno, or zero.
 
+use super::end::End;
 use crate::forget::Invalidator;
-use dfs_host::procfs::{self, mounts};
+use dfs_host::{
+    disk::open_fuse_inode,
+    procfs::{self, mounts},
+};
 use nix::{
     errno::Errno,
     fcntl::{OFlag, open, openat},
@@ -61,6 +65,23 @@ pub(super) struct Visitor {
 
 impl Visitor {
     pub(super) async fn start(site: &Site, invalidator: Invalidator) -> io::Result<Visitor> {
+        Ok(Visitor::spawn(site, invalidator, None).await?.0)
+    }
+
+    /// Refreshes the kernel's size of a file. Returns whether it is within `end`.
+    pub(super) async fn refresh(
+        site: &Site,
+        invalidator: Invalidator,
+        end: End,
+    ) -> io::Result<bool> {
+        Ok(Visitor::spawn(site, invalidator, Some(end)).await?.1 == 0)
+    }
+
+    async fn spawn(
+        site: &Site,
+        invalidator: Invalidator,
+        end: Option<End>,
+    ) -> io::Result<(Visitor, u8)> {
         let (ours, theirs) = net::UnixStream::pair()?;
         let (theirs, mut command) = (OwnedFd::from(theirs), Command::new("/proc/self/exe"));
         command.arg0(env::args_os().next().unwrap_or_default());
@@ -80,8 +101,8 @@ impl Visitor {
         start.await.map_err(io::Error::other)?;
         let link = UnixStream::from_std(ours)?;
         let mut visitor = Visitor { invalidator, link };
-        visitor.send((&site.dir, &site.device)).await?;
-        visitor.link.read_u8().await.map(|_| visitor)
+        visitor.send((&site.dir, &site.device, end)).await?;
+        visitor.link.read_u8().await.map(|first| (visitor, first))
     }
 
     /// One process may only be waiting for another's lookup of the same name.
@@ -126,8 +147,18 @@ pub(crate) fn visit_all() -> io::Result<ExitCode> {
     let (mut lines, mut output) = (io::stdin().lines(), io::stdout());
     let mut answer = |errno: u8| output.write_all(&[errno]).and_then(|()| output.flush());
     let first = lines.next().transpose()?.unwrap_or_default();
-    let (dir, device): (OsString, String) = serde_json::from_str(&first)?;
+    let (dir, device, end): (OsString, String, Option<End>) = serde_json::from_str(&first)?;
     alarm::set(STALLED_SECONDS);
+    if let Some(end) = end {
+        let by_number = || {
+            let root = open_root(Path::new(&dir), &device)?;
+            let root = openat(root, ".", OFlag::O_DIRECTORY, Mode::empty())?;
+            open_fuse_inode(&root.into(), end.inode.0).map(OwnedFd::from)
+        };
+        let file = end.open(&device).map_or_else(by_number, Ok)?;
+        end.refresh(&file, |is_within| _ = answer(u8::from(!is_within)));
+        return Ok(ExitCode::SUCCESS);
+    }
     let root = open_root(Path::new(&dir), &device)?;
     answer(0)?;
     for line in lines {

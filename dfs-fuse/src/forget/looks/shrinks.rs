@@ -1,7 +1,7 @@
 //! Delays invalidations of a file while the kernel learns from a read that the file has shrunk.
 //!
-//! The kernel lowers its size in the reading thread, and only if no invalidation has come since it made
-//! the request. Otherwise the program reads the padding of the short reply.
+//! The reading thread checks the size after it has unlocked the page. If the file has grown again by
+//! then, the program reads the padding of the short reply.
 
 use crate::forget::threads::{Proof, Receiver, Threads};
 use dfs_host::procfs;

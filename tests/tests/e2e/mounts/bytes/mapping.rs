@@ -1,10 +1,10 @@
 //! Tests coherence between shared memory mappings and writes on different mounts.
 
-use dfs_tests::{cluster::Cluster, kernel::Mapping, long, pattern};
+use dfs_tests::{cluster::Cluster, kernel::Mapping, long, pattern, shell};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     fs::{self, File, OpenOptions},
-    os::unix::fs::FileExt,
+    os::{fd::AsRawFd, unix::fs::FileExt},
     path::Path,
 };
 
@@ -108,6 +108,22 @@ fn a_mapping_shows_synced_writes_of_another_mount() {
 #[test]
 fn a_mapping_shows_unsynced_writes_of_another_mount() {
     change_and_verify(&WAYS);
+}
+
+/// A short reply alone implies only its own offset, which would spoil the reply to another reader.
+#[test]
+fn a_read_beyond_a_truncation_gives_the_kernel_the_true_size() {
+    let cluster = Cluster::with_mounts(2);
+    let paths = [0, 1].map(|n: usize| cluster.mounts[n].path().join("cut"));
+    fs::write(&paths[0], vec![7; 300_000]).expect("is written");
+    let reader = open(&paths[1]);
+    open(&paths[0]).set_len(100).expect("is truncated");
+    assert_eq!(reader.read_at(&mut [0; 10], 200_000).expect("reads"), 0);
+    let link = format!("/proc/{}/fd/{}", std::process::id(), reader.as_raw_fd());
+    let size = shell::ok(&format!("stat --cached=always -L -c %s {link}"));
+    assert_eq!(size.trim(), "100");
+    drop(reader);
+    cluster.end();
 }
 
 /// A running program still has unsynced dirty pages in a mapping when the mount stops.
