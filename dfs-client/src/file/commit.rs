@@ -32,6 +32,10 @@ struct Proposal {
 }
 
 impl Proposal {
+    fn exceeds(&self, size: u64) -> bool {
+        self.extents.iter().any(|one| one.range().end > size)
+    }
+
     /// Applies a local commit to the cached content.
     fn apply(&self, committed: &mut Committed, done: &[Batch]) {
         if let CommitBytes::Inline { offset, bytes, .. } = &self.commit.bytes {
@@ -249,11 +253,7 @@ impl File {
         self.core.blocks.committed(&proposal.extents, &synced);
         // A program's truncation recalls the write lease first. The seal of a dead writer's block does
         // not, so the bytes that it has clipped go to the backlog (W6).
-        let is_clipped = proposal
-            .extents
-            .iter()
-            .any(|one| one.range().end > attr.size);
-        if is_clipped && self.state.lock().is_claimed {
+        if proposal.exceeds(attr.size) && self.state.lock().is_claimed {
             self.core.master.interrupt(&session);
             self.state.lock().base.stamp.version = None;
         }
@@ -274,7 +274,7 @@ impl File {
         let mut done = state.buffer.pop_committed(proposal.upto);
         state.note_sent();
 
-        if state.committed.is_next(attr) {
+        if state.committed.is_next(attr) && !proposal.exceeds(attr.size) {
             proposal.apply(&mut state.committed, &done);
         } else if attr.data_version > base {
             // Another client also changed the file.
@@ -298,6 +298,9 @@ impl File {
         if (reported.mtime, reported.ctime, reported.mode) != (attr.mtime, attr.ctime, attr.mode) {
             // The kernel holds predicted attributes that turned out wrong.
             self.core.cache_holder.forget_attributes(self.inode);
+        }
+        if proposal.exceeds(attr.size) {
+            self.core.cache_holder.forget_content(self.inode);
         }
         self.core.give_back(done.iter().map(|b| b.bytes).sum());
         self.progress.notify_waiters();
@@ -382,7 +385,7 @@ impl State {
                 .committed
                 .content
                 .inlined(self.committed.attr.size, &front.segments);
-            let Some((offset, bytes)) = inlined else {
+            let Some((offset, bytes)) = inlined.filter(|_| !self.overhangs()) else {
                 return Next::Send(front.number);
             };
             let data_version = self.committed.attr.data_version;
@@ -441,7 +444,12 @@ impl State {
             upto: batches.last().map_or(0, |b| b.number),
             commit: FileCommit {
                 inode: self.committed.attr.inode,
-                truncations: self.committed.attr.truncations,
+                // The master clips a commit with an earlier count.
+                truncations: if self.must_clip() {
+                    0
+                } else {
+                    self.committed.attr.truncations
+                },
                 mtime: mtime.unwrap_or(self.committed.attr.mtime),
                 kill_privileges: batches.iter().any(|b| b.kill_privileges),
                 bytes,

@@ -47,6 +47,7 @@ impl File {
             // Makes other writers of the source flush.
             source.refresh().await?;
         }
+        self.await_withheld().await?;
         let mut copied = 0;
         while copied < len {
             let part = Part {

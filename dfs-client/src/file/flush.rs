@@ -17,7 +17,7 @@ impl File {
     pub(crate) fn put(
         self: &Arc<Self>,
         offset: Option<u64>,
-        data: &[u8],
+        mut data: &[u8],
         kill_privileges: bool,
         claimed: bool,
         charge: &mut Option<Charge>,
@@ -27,7 +27,7 @@ impl File {
         let mut state = self.state.lock();
         if state.errors.is_lost()
             || state.is_collected
-            || claimed && (!state.may_write() || self.is_late(&state))
+            || claimed && (!state.may_write() || self.is_late(&state) || state.overhangs())
         {
             let lost = state.errors.is_lost();
             drop(state);
@@ -38,7 +38,23 @@ impl File {
             };
         }
         let offset = offset.unwrap_or_else(|| state.size());
+        if !claimed
+            && state.was_passed
+            && state.has_write_lease()
+            && !state.committed.stale
+            && !self.is_late(&state)
+        {
+            // These pages may share a commit with writes, which the master must not clip.
+            let room = usize::try_from(state.size().saturating_sub(offset)).unwrap_or(usize::MAX);
+            let (inside, beyond) = data.split_at(room.min(data.len()));
+            self.core.give_back(beyond.len() as u64);
+            if inside.is_empty() {
+                return Ok(Some(offset));
+            }
+            data = inside;
+        }
         let is_first = state.buffer.is_empty();
+        state.has_only_pages = !claimed && (is_first || state.has_only_pages);
         let buffer = &mut state.buffer;
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();

@@ -21,6 +21,9 @@ impl File {
         mode: RangeMode,
         kill_privileges: bool,
     ) -> Result<(), Error> {
+        if mode != RangeMode::Extend {
+            self.await_withheld().await?;
+        }
         let turn = self.in_order().await?;
         let was_leased = self.is_leased();
         let mut rest = range;

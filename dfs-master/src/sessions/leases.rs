@@ -21,6 +21,7 @@
 //! or acquires.
 
 mod acquire;
+mod withheld;
 
 use super::holders::{Holders, SHARDS, shard_of};
 use dfs_proto::{
@@ -120,6 +121,8 @@ struct Held {
     recalled_from: Vec<(SessionId, Option<u64>)>,
     /// The sessions whose changes are under way, once for each.
     changers: Vec<SessionId>,
+    /// Sessions that remain holders after these changes (see `withheld`).
+    withholders: Vec<SessionId>,
     last_changer: Option<SessionId>,
     /// Incremented when a change begins from a different session than the previous one.
     generation: u64,
@@ -476,6 +479,12 @@ impl Leases {
             }
             if *whole {
                 self.readers.release(*inode, |one, _| recalled(one));
+            }
+            for one in &held.withholders {
+                self.readers.hold(*inode, *one, now);
+            }
+            if held.changers.is_empty() {
+                held.withholders.clear();
             }
             // A recalled writer has committed, and must claim the lease again.
             held.writer = held.writer.filter(|writer| !recalled(writer.session));

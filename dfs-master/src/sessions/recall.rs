@@ -12,6 +12,7 @@ use super::{
     footprint::{Footprint, Target},
     leases::{AffectedInode, Begun, NO_SESSION},
     state::Sessions,
+    table::Heard,
 };
 use crate::{
     leadership::{Proposal, Proposed},
@@ -38,6 +39,10 @@ const NAMES_WAIT: Duration = Duration::from_secs(60);
 pub(crate) struct PendingChange {
     names: Vec<(InodeId, Name)>,
     begun: Option<Begun>,
+    /// The files whose content changes.
+    files: Vec<InodeId>,
+    /// The change is a commit that has waited for no other session.
+    is_prompt: bool,
     /// Whether the caller has gone and will get no reply.
     pub(crate) is_disowned: bool,
 }
@@ -71,10 +76,14 @@ impl Sessions {
         if !commits || self.has_confirmed(session) {
             self.all_are_confirmed_beside(session).await;
         }
-        let begun = Some(self.begin(session, affected, commits).await);
+        let files = affected.iter().filter(|one| one.content && !one.directory);
+        let files = files.map(|one| one.inode).collect();
+        let begun = self.begin(session, affected, commits).await;
         Ok(PendingChange {
             names,
-            begun,
+            files,
+            is_prompt: commits && (begun.answers || begun.recalls.is_empty()),
+            begun: Some(begun),
             is_disowned: false,
         })
     }
@@ -162,7 +171,7 @@ impl Sessions {
         Ok(PendingChange {
             names,
             begun: Some(begun.await),
-            is_disowned: false,
+            ..PendingChange::default()
         })
     }
 
@@ -260,6 +269,17 @@ impl Sessions {
     /// whether that reply may be cached.
     pub(crate) fn end_change(&self, pending: &PendingChange, replied: bool) -> bool {
         let begun = pending.begun.as_ref();
+        for file in &pending.files {
+            let crossing = begun.and_then(|begun| self.leases.lock().crossing_recall(begun, *file));
+            let Some((session, number)) = crossing else {
+                continue;
+            };
+            // An ordinary handover of the write lease must not cost a second recall.
+            let heard = self.table.lock().heard(session, number, self.now());
+            if !pending.is_prompt || !matches!(heard, Heard::NotYet(..)) {
+                self.leases.lock().note_withheld(session, *file);
+            }
+        }
         let kept = begun.is_some_and(|begun| self.leases.lock().end(begun, replied, self.now()));
         self.give_back(&pending.names);
         kept

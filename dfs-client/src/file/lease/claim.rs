@@ -61,6 +61,10 @@ impl File {
         let mut errors = self.error_count();
         let mut may = self.may_write();
         loop {
+            if self.state.lock().overhangs() {
+                // The master could not clip these pages in one commit with the write.
+                self.flush().await?;
+            }
             self.admit(offset, len).await?;
             // Wait for room before claiming, so that each lease serves a write before its recall.
             self.core.room(len).await?;
@@ -103,6 +107,17 @@ impl File {
             }
             may = false;
         }
+    }
+
+    /// Waits until other clients have committed the mapped pages that a recall may pass. They would
+    /// otherwise replace the result of a change that needs no write lease.
+    pub(in crate::file) async fn await_withheld(&self) -> Result<(), Error> {
+        let until = Instant::now() + self.core.settings.operation_timeout;
+        let granted = self.state.lock().lease.granted();
+        while !self.may_write() && self.state.lock().lease.granted() == granted {
+            self.claim(until).await?;
+        }
+        Ok(())
     }
 
     /// Requests the write lease in the background. The read leases of other clients then no longer

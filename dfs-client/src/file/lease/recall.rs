@@ -57,9 +57,11 @@ impl File {
         let since = Instant::now();
         // The truncation may be waiting for the recalling client, which has the same problem (L3).
         let passes = || {
-            since.elapsed() >= WITHHELD_WAIT
+            let passes = since.elapsed() >= WITHHELD_WAIT
                 && self.may_be_mapped()
-                && self.core.cache_holder.withholds_pages(self.inode)
+                && self.core.cache_holder.withholds_pages(self.inode);
+            self.state.lock().was_passed |= passes;
+            passes
         };
         self.forget_bytes(passes, || {
             let session = self.session();
@@ -114,7 +116,12 @@ impl File {
         let (file, stopped) = (self.clone(), self.core.master.stopped.clone());
         let work = stopped.run_until_cancelled_owned(async move { file.commit_all().await });
         let mut task = self.core.runtime.spawn(work);
-        while timeout(RETRY_INTERVAL, &mut task).await.is_err() && !is_held_up() {}
+        while timeout(RETRY_INTERVAL, &mut task).await.is_err() {
+            if is_held_up() {
+                self.state.lock().was_passed = true;
+                return;
+            }
+        }
     }
 
     /// Commits all writes for as long as there is progress.

@@ -55,6 +55,10 @@ pub(in crate::file) struct State {
     pub(in crate::file) is_claimed: bool,
     /// The start and the last batch of the commit that the master has not answered.
     pub(in crate::file) proposed: Option<(Instant, u64)>,
+    /// A recall has passed mapped pages, so a truncation may have overtaken them.
+    pub(in crate::file) was_passed: bool,
+    /// No write under a lease has entered the buffer since it was empty.
+    pub(in crate::file) has_only_pages: bool,
 
     /// The journal gets the bytes of each write (J9).
     pub(in crate::file) records_writes: bool,
@@ -123,6 +127,8 @@ impl File {
             is_collected: false,
             is_claimed: false,
             proposed: None,
+            was_passed: false,
+            has_only_pages: false,
 
             records_writes: false,
             may_be_mapped: false,
@@ -206,7 +212,10 @@ impl File {
         if state.errors.is_lost() {
             return;
         }
-        if state.is_collected || state.committed.attr.data_version > attr.data_version {
+        if state.is_collected {
+            // A file from an earlier process lacks the backlog's bytes, and `attr` may predate their delivery.
+            *attr = merged(&state.committed.attr, attr);
+        } else if state.committed.attr.data_version > attr.data_version {
             // A commit completed after these attributes were looked up.
             attr.clone_from(&state.committed.attr);
         }
@@ -240,6 +249,7 @@ impl File {
         let mut state = self.state.lock();
         let committing = !state.buffer.batches().is_empty();
         match source.deferred {
+            0 if state.is_collected => state.committed.attr = merged(&state.committed.attr, attr),
             0 => state.committed.observe(attr, source.index, committing),
             number => state.committed.predict(attr, number),
         }
@@ -413,6 +423,21 @@ impl File {
     }
 }
 
+/// The later of two reports about a file with late changes. Those never shorten it.
+fn merged(known: &Attr, reported: &Attr) -> Attr {
+    let later = if reported.ctime > known.ctime {
+        reported
+    } else {
+        known
+    };
+    Attr {
+        size: known.size.max(reported.size),
+        stored: known.stored.max(reported.stored),
+        links: reported.links,
+        ..later.clone()
+    }
+}
+
 impl State {
     fn follow_committed(&mut self) {
         let (
@@ -461,6 +486,16 @@ impl State {
         self.lease.granted() == PREDICTED_LEASE
             && self.committed.attr.size == 0
             && self.buffer.end() <= DEFERRED_BYTES_MAX
+    }
+
+    /// Whether the uncommitted data must end at the file's size. A mapping never extends a file.
+    pub(in crate::file) fn must_clip(&self) -> bool {
+        self.was_passed && self.has_only_pages
+    }
+
+    /// Whether such data exceeds the known size.
+    pub(in crate::file) fn overhangs(&self) -> bool {
+        self.must_clip() && self.buffer.end() > self.committed.attr.size
     }
 
     /// Whether writes may be buffered.

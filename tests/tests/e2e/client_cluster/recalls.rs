@@ -175,6 +175,47 @@ async fn no_pair_of_changes_beside_dirty_mappings_deadlocks() {
 }
 
 #[tokio::test]
+async fn a_passed_page_neither_regrows_a_file_nor_replaces_a_later_change() {
+    let cluster = Tapped::simulated().await;
+    let (ours, kernel) = connect(&cluster, 60 * SECOND).await;
+    let (slow, slow_kernel) = connect(&cluster, 60 * SECOND).await;
+    let theirs = cluster.client().await;
+    for (call, expected) in [("write", [2; 100]), ("punch", [0; 100]), ("none", [1; 100])] {
+        let other = create(&theirs, call).await;
+        write(&other, 0, &vec![7; 65_536]).await;
+        other.fsync().await.unwrap();
+        let file = open(&ours, other.inode()).await;
+        let _reader = open(&slow, other.inode()).await;
+        file.record_writes();
+        kernel
+            .dirty
+            .lock()
+            .extend([0, 8192].map(|at| (file.clone(), at)));
+        kernel.is_truncating.store(true, SeqCst);
+        // The third client makes both truncations overlap.
+        slow_kernel.is_locked.store(true, SeqCst);
+        tokio::join!(
+            file.setattr(resize(100)).map(Result::unwrap),
+            other.setattr(resize(100)).map(Result::unwrap),
+            pass(2 * SECOND).map(|()| slow_kernel.is_locked.store(false, SeqCst)),
+        );
+        kernel.is_truncating.store(false, SeqCst);
+        let range = FileRange::of(0, 100);
+        match call {
+            "write" => write(&other, 0, &expected).await,
+            "punch" => other.punch(range, false, false).await.unwrap(),
+            _ => {}
+        }
+        other.fsync().await.unwrap();
+        while !kernel.forget_bytes(file.inode(), range).await {}
+        file.fsync().await.unwrap();
+        for file in [&file, &other] {
+            assert!(read(file, 0, 65_536).await == expected, "{call}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn syncs_of_several_mapped_files_on_two_clients_do_not_deadlock() {
     let cluster = Tapped::simulated().await;
     let third = cluster.client().await;
