@@ -23,9 +23,23 @@ use std::{
 };
 
 /// The entries that a minion creates in a data folder. The marker comes last, as it must in a removal.
-pub(super) const MINION_ENTRIES: [&str; 15] = [
-    "blocks", "keepsake", "scrubbed", "secured", "masters", "address", "http", "socket", "lock",
-    "accepted", "draining", "sealed", "class", "probe", "marker",
+pub(super) const MINION_ENTRIES: [&str; 16] = [
+    "blocks",
+    "keepsake",
+    "scrubbed",
+    "secured",
+    "masters",
+    "address",
+    "http",
+    "socket",
+    "socket.loans",
+    "lock",
+    "accepted",
+    "draining",
+    "sealed",
+    "class",
+    "probe",
+    "marker",
 ];
 
 /// The user of the units of master and minion.
