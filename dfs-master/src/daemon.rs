@@ -42,6 +42,9 @@ use tokio_util::sync::CancellationToken;
 /// The port of a secured member whose settings name none, with and without IPv6.
 const DEFAULT_PORTS: [&str; 2] = ["[::]:7400", "0.0.0.0:7400"];
 
+/// The reason why a full member rejoins.
+const NO_ROOM: &str = "its disk has no room for an image beside its outdated tables";
+
 /// A running master.
 #[derive(Debug)]
 pub struct Running {
@@ -300,17 +303,23 @@ async fn rejoin(
     };
     let stopped = host.group.stop().await;
     aside.map_or(Ok(()), folder::set_aside)?;
-    folder::save_group(&*host.disk, &group)?;
-    let member = Some(MemberMark { id, lineage });
-    folder::write(
-        &*host.disk,
-        Home {
-            filesystem,
-            made: false,
-            member,
-        },
-    )?;
-    stopped?;
+    let home = Home {
+        filesystem,
+        made: false,
+        member: Some(MemberMark { id, lineage }),
+    };
+    let saved = folder::save_group(&*host.disk, &group).map_err(FolderError::from);
+    let marked = saved.and_then(|()| folder::write(&*host.disk, home));
+    if why != NO_ROOM {
+        marked?;
+        stopped?;
+    } else {
+        // Even the marker may not fit. A majority has just served without this member, and a lost log makes it rejoin too.
+        folder::clear_log(&*host.disk)?;
+        for name in host.disk.list("tables")? {
+            host.disk.remove(&format!("tables/{name}"))?;
+        }
+    }
     Err(DaemonError::Rejoin(why))
 }
 
@@ -341,11 +350,8 @@ async fn wait_and_stop(
         ));
     }
     if fate.is_none() && host.group.lacks_room.is_cancelled() {
-        let why = "its disk has no room for an image beside its outdated tables";
-        fate = Some(Fate::Rejoin(
-            why,
-            host.group.latest_membership().addresses(),
-        ));
+        let addresses = host.group.latest_membership().addresses();
+        fate = Some(Fate::Rejoin(NO_ROOM, addresses));
     }
     if !matches!(fate, Some(Fate::Rejoin(..) | Fate::Yield(..))) {
         notify::stopping();

@@ -261,12 +261,17 @@ const LAYERS: &[(&str, Layers)] = &[
             (1, &["keyring", "listing", "mounts"]),
             (2, &["place", "launch"]),
             (3, &["admin"]),
-            (4, &["status", "top", "files", "history", "local", "trust"]),
+            (
+                4,
+                &[
+                    "status", "top", "files", "history", "local", "trust", "transfer",
+                ],
+            ),
             (
                 5,
                 &[
                     "check", "masters", "minion", "why", "bench", "complete", "manual", "backup",
-                    "setup", "up", "machine", "offsite", "transfer",
+                    "setup", "up", "machine", "offsite",
                 ],
             ),
             (6, &["main"]),

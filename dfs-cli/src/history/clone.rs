@@ -70,10 +70,23 @@ fn list_omitted(
 }
 
 /// Removes the remains of a failed clone. Returns advice if they stay.
-fn discard(args: &args::CloneTree, rest: &Path) -> String {
-    // With --master, the path is none of this machine.
-    let is_gone = args.master.master.is_empty()
-        && (fs::remove_dir_all(rest).is_ok() || fs::remove_file(rest).is_ok());
+async fn discard(args: &args::CloneTree, rest: &Path) -> String {
+    let is_gone = if args.master.master.is_empty() {
+        fs::remove_dir_all(rest).is_ok() || fs::remove_file(rest).is_ok()
+    } else {
+        let removal = args::Rm {
+            master: args::Master {
+                master: args.master.master.clone(),
+                ..args.master
+            },
+            options: args::RemoveOptions {
+                recursive: true,
+                force: true,
+            },
+            path: vec![rest.to_owned()],
+        };
+        crate::transfer::rm(&removal).await.is_ok()
+    };
     if is_gone {
         String::new()
     } else {
@@ -136,7 +149,7 @@ pub(crate) async fn run(args: &args::CloneTree, out: &mut dyn Write) -> Result<(
     };
     if let Some(why) = report.failure {
         let rest = path.with_file_name(OsStr::from_bytes(hidden.as_bytes()));
-        let advice = discard(args, &rest);
+        let advice = discard(args, &rest).await;
         return Err(target.not_undone(format!("no clone was made: {why}{advice}")));
     }
     let (files, bytes) = (count(report.files, "file"), show_bytes(report.bytes));

@@ -51,7 +51,7 @@ pub(super) fn explain(target: &Target, refusal: UndoRefusal) -> String {
             local(time)
         ),
         UndoRefusal::NoRoom(names) => format!(
-            "the master's disk has no room for {}; make space on it, then undo again",
+            "the master's disk has no room for {}; make space on it, then try again",
             count(names, "name")
         ),
         UndoRefusal::TooLarge => "the tree is too large; name a directory further down".to_owned(),

@@ -38,6 +38,11 @@ fn clock_note(sent: Timestamp, theirs: Timestamp) -> Option<Alarm> {
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
     let questions = async |admin: &Admin| {
         let mut condition = admin.condition(true).await?;
+        let group = admin.group().await?.unwrap_or_default();
+        // That question tries the masters' disks, and may have raised an alarm.
+        if group.keeping_up() < group.voters().1 {
+            condition = admin.condition(false).await?;
+        }
         check_reach(admin, &mut condition).await;
         let Condition {
             status,
@@ -53,7 +58,6 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
         fleet
             .notes
             .extend(occupancy.and_then(|all| clock_note(sent, all.at)));
-        let group = admin.group().await?.unwrap_or_default();
         Ok((status, fleet, (snapshots, cold, occupancy), group))
     };
     let (admin, (status, fleet, (snapshots, cold, occupancy), group)) =

@@ -1,6 +1,6 @@
 //! Finds the reasons against stopping a machine now. Machines that are away count as stopped.
 
-use super::{find, list::LAG_MAX};
+use super::find;
 use crate::leader::Leader;
 use dfs_host::report::{count, shell_word};
 use dfs_meta::tables::rows::ReplicaHealth;
@@ -22,6 +22,7 @@ pub(crate) async fn hindrances(
 ) -> Result<Hindrances, FsError> {
     let (machine, away, mut found) = (find(leader, name)?, leader.away(), Hindrances::default());
     if machine.masters.values().any(|role| role.votes()) {
+        leader.member.try_disks(Duration::ZERO).await;
         let group = leader.member.status();
         let others = group
             .masters
@@ -30,7 +31,7 @@ pub(crate) async fn hindrances(
         let others = others.map(|one| {
             (
                 one.machine.clone(),
-                one.keeps_up() && one.lag <= LAG_MAX && !away.contains(&one.machine),
+                one.keeps_up() && !away.contains(&one.machine),
             )
         });
         require(

@@ -17,7 +17,7 @@ pub(super) const SESSIONS_MAX: usize = 1000;
 pub(super) const MOUNT_SILENCE: Duration = Duration::from_secs(10);
 
 /// A master that lacks more entries would delay all changes until it has them.
-pub(super) const LAG_MAX: u64 = 1000;
+const LAG_MAX: u64 = 1000;
 
 /// The identities of one `dfs init` or `dfs join` are admitted within this time.
 const JOIN_TIME: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ fn add_daemon(
 
 /// An identity belongs to the present host of its daemon, or of those that joined with it.
 fn add_identities(leader: &Leader, all: &mut Machines) {
-    let masters = leader.member.status().masters.into_iter();
+    let masters = leader.member.progress().masters.into_iter();
     let mut hosts: BTreeMap<_, _> = masters
         .filter_map(|one| Some((one.identity?, one.machine)))
         .collect();

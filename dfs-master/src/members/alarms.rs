@@ -4,10 +4,12 @@ use super::findings::SETTLED;
 use super::state::POLLS_WITHIN;
 use super::{
     fate,
-    review::is_stalled,
     state::{Member, socket_of},
 };
-use crate::{raft::Peer, trust::TrustState};
+use crate::{
+    raft::{Peer, is_stalled},
+    trust::TrustState,
+};
 use dfs_host::report::{Problem, span};
 use dfs_proto::service::MemberState;
 use dfs_proto::service::{Alarm, GroupStatus, MasterRole, MasterStatus};
@@ -20,7 +22,7 @@ const CLOCK_LEAD_MAX_NANOS: i128 = 1_000_000_000;
 const LINK_TIME: Duration = Duration::from_secs(10);
 
 /// The alarms about missing masters, and about a group that a single loss can stop.
-fn of_availability(status: &GroupStatus, away: &BTreeSet<String>) -> Vec<Problem> {
+fn of_availability(status: &GroupStatus, margin: &str, away: &BTreeSet<String>) -> Vec<Problem> {
     let ((answering, voters), mut alarms) = (status.voters(), Vec::new());
     let silence = |one: &MasterStatus| {
         Some(format!(
@@ -33,7 +35,7 @@ fn of_availability(status: &GroupStatus, away: &BTreeSet<String>) -> Vec<Problem
     let silent: Vec<String> = of_voters.clone().filter_map(silence).collect();
     let is_missed = |one: &MasterStatus| one.silent_ms.is_some() && !away.contains(&one.machine);
     if of_voters.clone().any(is_missed) {
-        let (silent, margin) = (silent.join(", "), status.margin());
+        let (silent, margin) = (silent.join(", "), margin.to_owned());
         alarms.push(Problem::MastersSilent {
             answering,
             voters,
@@ -62,7 +64,7 @@ fn of_availability(status: &GroupStatus, away: &BTreeSet<String>) -> Vec<Problem
         alarms.extend(one.behind.clone().map(|why| Problem::MasterBehind {
             name: status.name(one),
             why,
-            margin: status.margin(),
+            margin: margin.to_owned(),
         }));
     }
     let hosts = of_voters
@@ -96,7 +98,8 @@ impl Member {
             .half_failures()
             .filter_map(|(_, to, _)| links.membership.members.get(&to));
         excused.extend(hidden.map(|record| record.machine.clone()));
-        let mut alarms = of_availability(&status, &excused);
+        // Disks and links have their own alarms.
+        let mut alarms = of_availability(&self.progress(), &status.margin(), &excused);
         alarms.extend(self.of_relayed(trust));
         alarms.extend(
             of_disk(&self.state(), &self.host.name).filter(|_| self.host.group.is_replicated()),

@@ -8,7 +8,7 @@ use crate::leadership::CHAPTER_LEVEL;
 use crate::{
     folder::{self, Home, MemberMark},
     leadership::{Host, Leadership},
-    raft::{ANSWERS_FOR, MemberChange, Peer, Replication, Term},
+    raft::{ANSWERS_FOR, MemberChange, Peer, Replication, STALL, Term, disk_fault, is_stalled},
     space::SpaceState,
 };
 use dfs_host::threads;
@@ -32,8 +32,6 @@ use tokio::{
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A learner replaces a voter after this much silence.
 const LOST_AFTER: Duration = Duration::from_secs(60);
-/// A sync that takes this long counts as a hanging disk.
-pub(super) const STALL: Duration = Duration::from_secs(3);
 /// A leader with a hanging disk hands over only to disks that have been this many times faster.
 const FASTER: u32 = 4;
 /// A leader with a full disk hands over after this time, in which the others report theirs.
@@ -43,12 +41,8 @@ fn unavailable(error: impl std::fmt::Display) -> FsError {
     FsError::Unavailable(error.to_string())
 }
 
-pub(super) fn is_stalled(state: &MemberState) -> bool {
-    Duration::from_micros(state.sync_us) >= STALL
-}
-
 pub(super) fn is_healthy(state: &MemberState) -> bool {
-    !state.is_full && !is_stalled(state)
+    disk_fault(state).is_none()
 }
 
 /// Reviews the group until the future is dropped.
@@ -59,6 +53,9 @@ pub async fn review(member: &Member, space: &SpaceState) {
         let news = host.group.peers.news.notified();
         let (now, is_full) = (member.now(), space.reserve.lock().is_full());
         member.is_full.store(is_full, Ordering::Relaxed);
+        if host.group.is_replicated() {
+            *member.room.lock() = space.room().ok();
+        }
         had_space = if is_full { had_space } else { now };
         let successor = match now > had_space + FULL_FOR {
             true => successor(host, term),

@@ -4,14 +4,42 @@ use super::{
     exchange::APPLICANT_TIMEOUT,
     state::{Member, is_wildcard, millis},
 };
-use crate::raft::Peer;
+use crate::raft::{Peer, disk_fault};
 use dfs_proto::service::Membership;
 use dfs_proto::service::{GroupStatus, MasterRole, MasterStatus, MemberState};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Member {
-    /// All members and spares.
+    /// All members and spares. This alone decides which voters count (M19).
     pub fn status(&self) -> GroupStatus {
+        let mut status = self.progress();
+        if status.voters().1 < 2 {
+            return status;
+        }
+        let mut disks = (self.host.group.peers).answering(|one| (one.member, disk_fault(one)));
+        disks.push((self.id(), disk_fault(&self.state())));
+        for one in status.masters.iter_mut().filter(|one| one.keeps_up()) {
+            let disk = disks.iter().find(|(id, _)| *id == one.member);
+            one.behind = disk.and_then(|(_, fault)| fault.map(str::to_owned));
+        }
+        // Two voters without a link form no majority, so only one of them counts.
+        for (from, to, _) in self.links().half_failures() {
+            let all = &status.masters;
+            let counts = |one: &MasterStatus| one.role.votes() && one.keeps_up();
+            let find = |id| all.iter().position(|one| one.member == id && counts(one));
+            let (other, unlinked) = match find(from).zip(find(to)) {
+                Some((from, to)) if all[to].role == MasterRole::Leader => (to, from),
+                Some(ends) => ends,
+                None => continue,
+            };
+            let why = format!("has a broken link with {}", status.name(&all[other]));
+            status.masters[unlinked].behind = Some(why);
+        }
+        status
+    }
+
+    /// Like [`Member::status`], but only a lack of entries puts a master behind.
+    pub fn progress(&self) -> GroupStatus {
         let (own, now) = (self.state(), self.now());
         let (peers, mut membership) = (self.host.group.peers.all(), self.known_membership());
         let answering = peers.values().filter(|peer| peer.answers(now));
@@ -117,7 +145,7 @@ impl Member {
 
     /// The addresses of the group's masters, the leader's first, for a caller that needs the leader.
     pub fn redirection(&self) -> Vec<String> {
-        let mut masters = self.status().masters;
+        let mut masters = self.progress().masters;
         masters.retain(|one| one.member != self.id() && one.role.votes());
         masters.sort_by_key(|one| (one.role, one.silent_ms));
         let peers = &self.host.group.peers;

@@ -179,6 +179,7 @@ impl Upkeep {
         member.is_full.store(reserve.is_full(), Ordering::Relaxed);
         let resized = reserve.resized(&host.disk).await;
         let watched = measured.and(resized.map(|held| reserve.set_held(held)));
+        host.group.measure_disk();
         if now >= self.checkpointed + CHECKPOINT_INTERVAL {
             self.checkpointed = now;
             host.group.checkpoint().await.map_err(unavailable)?;

@@ -1,6 +1,7 @@
 //! Tracks which members are behind, and whether they advance (M19). Pure.
 
 use dfs_host::{report::count, settings::show_bytes};
+use dfs_proto::service::MemberState;
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,
@@ -12,6 +13,20 @@ pub(super) const KEEPS_UP_WITHIN: Duration = Duration::from_secs(3);
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(60);
 /// The lag that is tolerated while the age of the entries is unknown.
 pub(super) const LAG_MAX: u64 = 1000;
+
+/// A sync that takes this long counts as a hanging disk.
+pub const STALL: Duration = Duration::from_secs(3);
+
+/// Whether a member's disk hangs.
+pub fn is_stalled(state: &MemberState) -> bool {
+    Duration::from_micros(state.sync_us) >= STALL
+}
+
+/// Says why a member's disk takes no new files, as the predicate of a sentence.
+pub fn disk_fault(state: &MemberState) -> Option<&'static str> {
+    let full = state.is_full.then_some("has a full disk");
+    full.or(is_stalled(state).then_some("waits for its disk"))
+}
 
 /// The catch-up of one member.
 #[derive(Default)]

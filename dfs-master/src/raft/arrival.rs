@@ -2,7 +2,7 @@
 //! rejoining (M8), but only while a majority of the other voters has everything.
 
 use super::{
-    arrears::STALLED_AFTER,
+    arrears::{STALLED_AFTER, disk_fault},
     group::Group,
     image::{Arriving, Stage},
     peers::ANSWERS_FOR,
@@ -10,7 +10,10 @@ use super::{
 use dfs_host::{settings::show_bytes, threads};
 use dfs_meta::apply::Incoming;
 use dfs_proto::{error::FsError, log::record::Place, service::StreamPart};
-use std::{fmt::Display, sync::Arc};
+use std::{
+    fmt::Display,
+    sync::{Arc, atomic::Ordering},
+};
 
 /// An error after which the sender begins another image.
 fn refused(why: impl Display) -> FsError {
@@ -21,6 +24,46 @@ impl Group {
     /// The free bytes that an image must leave for the log.
     fn floor(&self) -> u64 {
         self.reserve / 4
+    }
+
+    /// Updates [`Group::is_choked`].
+    pub fn measure_disk(&self) {
+        let is_choked = self.is_shared()
+            && (self.disk.space()).is_ok_and(|space| space.free < self.floor() / 4);
+        self.is_choked.store(is_choked, Ordering::Relaxed);
+    }
+
+    /// Whether a leader serves, and can write with a majority of the other voters.
+    pub fn is_dispensable(&self) -> bool {
+        let (mut peers, now) = (self.peers.all(), self.peers.now());
+        peers.retain(|_, peer| peer.answers(now));
+        let leader = self.leader().and_then(|id| peers.get(&id));
+        leader.is_some_and(|leader| {
+            let membership = &leader.state.membership;
+            let able = peers.iter().filter(|(id, peer)| {
+                membership.voters.contains(*id)
+                    && !leader.report.iter().any(|one| one.broken.contains_key(*id))
+                    && disk_fault(&peer.state).is_none()
+                    && self.peers.behind(&peer.state, 0).is_none()
+            });
+            leader.state.epoch.is_some() && able.count() >= membership.majority()
+        })
+    }
+
+    /// Whether this member leaves new entries to the others, because a failed append would stop it.
+    pub(super) fn spares_log(&self) -> bool {
+        self.is_choked.load(Ordering::Relaxed)
+            && (self.peers.now() < self.opened + ANSWERS_FOR || self.is_dispensable())
+    }
+
+    /// The largest tables with which this member would be writable after rejoining. `None` if it has none to delete.
+    pub fn capacity(&self, segment_bytes: u32) -> Option<u64> {
+        let (used, reusable) = self.shared.reader.file_bytes().ok()?;
+        let space = self.disk.space().ok().filter(|_| used > 0)?;
+        let log = Some(self.log_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes < u64::MAX);
+        let log = log.unwrap_or(0).saturating_sub(segment_bytes.into());
+        let reserved = self.reserve.min(space.total / 2) + 2 * self.floor();
+        (space.free + used + reusable + log).checked_sub(reserved)
     }
 
     /// Loads a part, which may repeat earlier bytes, and installs the image with the last one.

@@ -101,6 +101,12 @@ pub struct Group {
     pub set_back: CancellationToken,
     /// Cancelled when this member should delete its stores to make room for an image.
     pub lacks_room: CancellationToken,
+    /// Whether this member's disk has no room for a further segment of the log.
+    pub is_choked: AtomicBool,
+    /// The bytes by which each follower's rows can grow, while this member leads.
+    pub rooms: Mutex<BTreeMap<u32, u64>>,
+    /// The end of the last trial of the voters' disks. Held during one.
+    pub tried: tokio::sync::Mutex<Option<Duration>>,
     /// The time of the last message from a leader.
     pub followed_at: Mutex<Option<Duration>>,
     pub(super) shared: Arc<Shared>,
@@ -193,6 +199,9 @@ impl Group {
         };
         let group = Group {
             peers: Arc::clone(&shared.peers),
+            is_choked: false.into(),
+            rooms: Mutex::default(),
+            tried: Default::default(),
             followed_at: Mutex::default(),
             set_back: CancellationToken::new(),
             lacks_room: CancellationToken::new(),
@@ -208,6 +217,7 @@ impl Group {
             reopening: tokio::sync::Mutex::new(ELECTION_TIMEOUT_MIN),
             is_shared: opening.is_shared.into(),
         };
+        group.measure_disk();
         let raft = group.begin(ELECTION_TIMEOUT_MIN).await?;
         if !opening.is_shared && !raft.is_initialized().await.map_err(stopped)? {
             let members = BTreeMap::from([(group.peers.member, BasicNode::default())]);

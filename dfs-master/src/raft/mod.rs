@@ -38,6 +38,7 @@ mod votes;
 #[cfg(test)]
 mod log_tests;
 
+pub use arrears::{STALL, disk_fault, is_stalled};
 pub use fault::{GroupError, LogError};
 pub use group::{ELECTION_TIMEOUT_MIN, Group, Opening, Origin};
 pub use image::ImageParts;

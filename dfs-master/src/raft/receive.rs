@@ -191,6 +191,9 @@ impl Group {
         };
         self.await_applier().await?;
         let entries = entries_after(previous, &bytes, envelope.vote)?;
+        if !entries.is_empty() && self.spares_log() {
+            return Err(later("its disk is full"));
+        }
         let passing = self.pass_on(envelope.vote, (previous, commit), entries);
         passing.await.map(Some)
     }

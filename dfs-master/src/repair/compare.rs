@@ -116,6 +116,7 @@ pub fn missing(minion: MinionId, row: &BlockRow) -> Remedy {
         .map(|(_, health)| *health);
     match (row.state, health) {
         (_, None | Some(ReplicaHealth::Lost)) => Remedy::Nothing,
+        (BlockState::Open, _) if row.synced > 0 => Remedy::End,
         (BlockState::Open, _) => Remedy::Nothing,
         (BlockState::Collecting, _) => Remedy::Record(ReplicaNews::Dropped {
             placement: row.placement,
@@ -257,6 +258,7 @@ mod tests {
                 ..row(BlockState::Open, ReplicaHealth::Writing)
             };
             assert_eq!(remedy(US, &held(5, false), Some(&row)), expected);
+            assert_eq!(missing(US, &row), Remedy::End);
         }
     }
 

@@ -54,6 +54,8 @@ impl Admin for AdminService {
     }
 
     async fn masters_behind(self, _: Context) -> Result<Vec<(u32, String)>, FsError> {
+        // Commands poll this call.
+        self.leader.member.try_disks(Duration::from_secs(1)).await;
         let all = self.leader.member.status().masters.into_iter();
         Ok(all
             .filter_map(|one| Some((one.member, one.behind?)))

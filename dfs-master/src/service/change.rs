@@ -326,7 +326,7 @@ impl Leader {
         // A retry of a change applied before the disk filled still gets its reply.
         match refused && !self.reader.has_answered(ticket)? {
             false => Ok(()),
-            true => Err(FsError::ReadOnly(
+            true => Err(FsError::NoSpace(
                 "the disk of the master is full; delete something, or make space on it".to_owned(),
             )),
         }

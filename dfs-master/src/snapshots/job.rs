@@ -215,7 +215,11 @@ impl Runner<'_> {
                 .await?;
         }
         let free = snapshots.space.room().unwrap_or_default().bytes();
-        if report.names > free / (2 * INODE_BYTES_MIN) || snapshots.space.reserve.lock().read_only()
+        let is_full = snapshots.space.reserve.lock().read_only();
+        // An undo may take the last room, because its files would otherwise expire.
+        if is_full
+            || report.names > free / (2 * INODE_BYTES_MIN)
+            || mode != Mode::Restore && !clone::fits(snapshots, report.names, report.bytes).await?
         {
             return refused(UndoRefusal::NoRoom(report.names));
         }
@@ -274,8 +278,10 @@ impl Runner<'_> {
         work: Option<Work>,
     ) -> Result<Work, FsError> {
         let snapshots = self.snapshots;
-        if snapshots.space.reserve.lock().read_only() {
-            let why = "the disk of the master is full; make space on it";
+        let is_full = snapshots.space.reserve.lock().read_only();
+        let grows = self.claim.purpose == Purpose::Clone && undo.report.done < undo.report.names;
+        if is_full || grows && !clone::fits(snapshots, 0, 0).await? {
+            let why = "the disk of the master is too full; make space on it";
             return Err(FsError::NoSpace(why.to_owned()));
         }
         let mut work = match (work, job) {

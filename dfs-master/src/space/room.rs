@@ -64,7 +64,7 @@ impl Room {
     }
 
     /// The room without `bytes` that are set aside.
-    pub(super) fn without(self, bytes: u64) -> Room {
+    pub fn without(self, bytes: u64) -> Room {
         let reusable = self
             .reusable
             .saturating_sub(bytes.saturating_sub(self.free));
@@ -82,9 +82,14 @@ impl Room {
 
     /// The number of further inodes that fit, if they are like the `present` ones.
     pub fn inodes(&self, present: u64) -> u64 {
+        self.bytes() / self.inode_bytes(present)
+    }
+
+    /// The average bytes of the `present` inodes.
+    pub fn inode_bytes(&self, present: u64) -> u64 {
         let each = (self.used + ASSUMED_INODES * TYPICAL_INODE_BYTES)
             / present.saturating_add(ASSUMED_INODES);
-        self.bytes() / each.clamp(INODE_BYTES_MIN, INODE_BYTES_MAX)
+        each.clamp(INODE_BYTES_MIN, INODE_BYTES_MAX)
     }
 }
 

@@ -19,6 +19,7 @@ use dfs_proto::{
     id::{BlockId, InodeId, MinionId, SessionId},
     minion::{Finished, Registered, Report},
     service::Control as _,
+    session::Event,
     time::Timestamp,
     wire::within,
 };
@@ -57,8 +58,8 @@ fn commit() -> Change {
     }
 }
 
-/// Creates a block that was written to the first two minions and re-replicated to the others.
-async fn replicated(leader: &Leader, minions: &[MinionId]) {
+/// Creates an open block of session 9 on the first two minions.
+async fn written(leader: &Leader, minions: &[MinionId]) {
     let session = SessionId(9);
     let act = async |act| leader.act(act).await.expect("is done");
     act(Act::OpenSession {
@@ -99,11 +100,27 @@ async fn replicated(leader: &Leader, minions: &[MinionId]) {
     };
     change(2, allocate, grant).await;
     change(3, commit(), Grant::Nothing).await;
+}
+
+/// Creates a block that was written to the first two minions and re-replicated to the others.
+async fn replicated(leader: &Leader, minions: &[MinionId]) {
+    written(leader, minions).await;
+    let act = async |act| leader.act(act).await.expect("is done");
     let seal = Change::Seal {
         block: BLOCK,
         length: LENGTH,
     };
-    change(4, seal, Grant::Nothing).await;
+    let ticket = Ticket {
+        session: SessionId(9),
+        sequence: 4,
+        all_below: 1,
+    };
+    act(Act::Change {
+        ticket,
+        change: seal,
+        grant: Grant::Nothing,
+    })
+    .await;
     let of = |minion, news| vec![(BLOCK, minion, news)];
     for minion in &minions[..2] {
         let sealed = ReplicaNews::Sealed { length: LENGTH };
@@ -223,4 +240,25 @@ async fn blocks_are_counted_again_when_a_new_minion_raises_the_wanted_copies() {
         (status.surveyed, status.under_replicated),
         (true, vec![0, 0, 1])
     );
+}
+
+#[tokio::test]
+async fn the_block_of_an_idle_mount_is_sealed_after_a_day() {
+    let world = World::new();
+    let control = lead(&world).await;
+    let (leader, session, mut ticks) = (&control.leader, SessionId(9), Ticks::default());
+    let minions = [register(&control, 1).await, register(&control, 2).await];
+    written(leader, &[minions[0].minion, minions[1].minion]).await;
+    let table = &leader.sessions.table;
+    table.lock().open(session, leader.now());
+    for is_due in [false, false, true] {
+        world.clock.advance(Duration::from_secs(13 * 3600));
+        table.lock().renew(session, leader.now());
+        for minion in &minions {
+            heartbeat(&control, minion, Vec::new()).await;
+        }
+        assert_eq!(ticks.tick(leader).await, Failed::new());
+        let events = table.lock().after(session, 0).expect("is open").events;
+        assert_eq!(events.contains(&Event::SealSoon(BLOCK)), is_due);
+    }
 }

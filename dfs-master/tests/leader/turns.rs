@@ -1,13 +1,16 @@
 //! Tests that a clone delays no work on other trees, and continues under the next leader (H5).
 
 use crate::kit::{MIB, SOON, World, change, make, name, open, service_of};
-use dfs_host::disk::SimulatedDisk;
+use dfs_host::disk::{Disk, SimulatedDisk};
 use dfs_master::service::{AdminService, MasterService};
 use dfs_meta::history::turns::running;
 use dfs_proto::{
     change::{Change, Make},
     id::InodeId,
-    service::{Admin, Asker, Retention, Subject, UndoReport, UndoRequest, UndoScope, UndoState},
+    service::{
+        Admin, Asker, Retention, Subject, UndoRefusal, UndoReport, UndoRequest, UndoScope,
+        UndoState,
+    },
     time::Timestamp,
     wire::within,
 };
@@ -32,6 +35,15 @@ fn subject(text: &str) -> Subject {
 
 /// Clones `old` into a directory, under the token as its name, or undoes the removal of `old`.
 async fn job(admin: AdminService, token: u64, old: &str, to: Option<InodeId>) -> UndoReport {
+    try_job(admin, token, old, to).await.expect("is accepted")
+}
+
+async fn try_job(
+    admin: AdminService,
+    token: u64,
+    old: &str,
+    to: Option<InodeId>,
+) -> Result<UndoReport, UndoRefusal> {
     let present = UndoScope::At(Timestamp {
         seconds: i64::MAX,
         nanos: 0,
@@ -50,8 +62,8 @@ async fn job(admin: AdminService, token: u64, old: &str, to: Option<InodeId>) ->
             None => admin.undo_as(within(SOON), asker, request, false).await,
         };
         match answer.expect("is answered").state {
-            UndoState::Ended(report) => return report,
-            UndoState::Refused(why) => panic!("{why:?}"),
+            UndoState::Ended(report) => return Ok(report),
+            UndoState::Refused(why) => return Err(why),
             UndoState::Waiting | UndoState::Running(_) => {}
         }
     }
@@ -129,4 +141,20 @@ async fn undo_forget_and_expiry_pass_a_clone_that_then_survives_a_restart() {
     let report = job(admin(&service), 100, "tree", Some(ROOT)).await;
     assert_eq!((report.directories, report.failure), (1 << DOUBLINGS, None));
     assert!(service.leader.snapshots.pins().unwrap().jobs.is_empty());
+}
+
+#[tokio::test]
+async fn a_clone_leaves_the_last_room_to_writers() {
+    let world = World::new();
+    let service = service_of(&world.lead().await);
+    let session = open(&service).await;
+    for (sequence, one) in (1..).zip([make("file"), Change::EndSession]) {
+        change(&service, session, sequence, one).await.unwrap();
+    }
+    let space = world.disk.space().unwrap();
+    world.disk.set_capacity(space.total - space.free + 2 * MIB);
+    let refused = try_job(admin(&service), 1, "file", Some(ROOT)).await;
+    assert_eq!(refused, Err(UndoRefusal::NoRoom(1)));
+    world.disk.set_capacity(space.total);
+    assert_eq!(job(admin(&service), 2, "file", Some(ROOT)).await.files, 1);
 }

@@ -185,6 +185,11 @@ impl Faults {
             97..=99 => self.step_clock(place),
             100..=109 => self.fail_by_half(sim, place),
             110..=119 => self.fail_by_half(sim, self.world.masters.any()),
+            120..=123 => {
+                let (master, length) = (self.world.masters.any(), ms(20_000));
+                self.world.trouble_for(master, length);
+                self.fill(master, 0, length);
+            }
             _ => {
                 self.is_past_due = true;
                 self.strike(sim);

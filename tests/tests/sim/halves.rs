@@ -41,6 +41,14 @@ impl Half {
         }
     }
 
+    /// The longest call of a slow disk.
+    pub(crate) fn disk_delay(self) -> Duration {
+        match self {
+            Half::SlowDisk(_, slowest) => slowest,
+            _ => Duration::ZERO,
+        }
+    }
+
     fn links(self, world: &World) -> Vec<(Loss, Place, Place)> {
         let others = |place| world.places().into_iter().filter(move |one| *one != place);
         match self {

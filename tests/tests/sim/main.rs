@@ -17,6 +17,7 @@ mod faults;
 mod halves;
 mod invariants;
 mod machine;
+mod margin;
 mod masters;
 mod names;
 mod network;

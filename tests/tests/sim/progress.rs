@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-/// The longest call beside a half failure, including the failure's detection.
+/// The longest call beside a half failure, including the failure's detection. One call of a slow disk adds to it.
 const BOUND: Duration = Duration::from_secs(10);
 /// The duration of the failure. It covers three of the leader's waits before a handover.
 const STAY: Duration = Duration::from_secs(35);
@@ -73,7 +73,7 @@ async fn call<T>(
     let result = finish(world, number, what, work).await;
     let (took, error) = (world.elapsed() - begun, result.as_ref().err());
     if let Some(half) = before.or(world.progress.half.get())
-        && (took > BOUND || error.is_some())
+        && (took > BOUND + half.disk_delay() || error.is_some())
     {
         world.book().violated(format!(
             "no progress beside {half:?}: {what} of client-{number} took {took:?}, error {error:?}"
@@ -123,8 +123,16 @@ impl Run {
 
     /// Waits until each client has synced `count` more files, and the masters are settled.
     pub(crate) fn work(&mut self, count: usize) -> Option<()> {
+        self.sync_files("the clients sync no files", count, RESUMPTION)?;
+        self.until("the masters are not settled", RESUMPTION, |world| {
+            world.elapsed().subsec_millis() % 100 == 0 && world.masters.is_settled()
+        })
+    }
+
+    /// Waits until each client has synced `count` more files.
+    pub(crate) fn sync_files(&mut self, wrong: &str, count: usize, limit: Duration) -> Option<()> {
         let before = self.world.progress.synced.borrow().len();
-        self.until("the clients sync no files", RESUMPTION, |world| {
+        self.until(wrong, limit, |world| {
             let synced = world.progress.synced.borrow();
             let of = |client| {
                 synced[before..]
@@ -133,9 +141,6 @@ impl Run {
                     .count()
             };
             (1..=world.clients()).all(|client| of(client) >= count)
-        })?;
-        self.until("the masters are not settled", RESUMPTION, |world| {
-            world.elapsed().subsec_millis() % 100 == 0 && world.masters.is_settled()
         })
     }
 

@@ -1,5 +1,5 @@
 //! Drives one simulation run: faults under load, then a fault-free phase in which the cluster must
-//! recover. A group of masters must then work beside one half failure.
+//! recover. A group of masters must then work beside one half failure, and keep its margin.
 
 use crate::{
     book::below,
@@ -9,7 +9,7 @@ use crate::{
     invariants::{
         copies, delivery, leftovers, promises, sessions::Ended, snapshots, stripes, tables,
     },
-    machine, masters,
+    machine, margin, masters,
     network::Simulated,
     progress,
     scenarios::Scenario,
@@ -240,7 +240,11 @@ impl Run {
             look(&world).await
         })?;
         if self.world.masters.are_group() {
-            self.follow(|run| run.endure(run.draw_half()))?;
+            self.follow(|run| {
+                run.endure(run.draw_half())?;
+                run.work(1)?;
+                margin::check_any(run)
+            })?;
         }
         Some(())
     }

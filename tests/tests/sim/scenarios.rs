@@ -7,6 +7,7 @@ use crate::{
     book::below,
     halves::Half,
     machine,
+    margin::{self, Flaw},
     masters::{self, Image},
     network::Loss,
     progress::RESUMPTION,
@@ -56,6 +57,9 @@ scenarios! {
     no_half_failure_of_a_master_stops_a_client: |run| run.endure(run.draw_half()),
     no_half_failure_of_a_minion_stops_a_client:
         |run| run.endure(Half::draw(Place::Minion(1 + below(4)), Place::Client(1))),
+    the_margin_counts_no_full_master: |run| margin::check(run, Flaw::FullDisk, leader(run)),
+    the_margin_counts_one_of_two_unlinked_masters:
+        |run| margin::check(run, Flaw::Unlinked, leader(run)),
     a_client_of_a_deposed_leader_reads_nothing_stale: crate::deposed::stay_with_leader,
     masters_on_slow_disks_elect_a_leader_that_stays: slow_elections,
     a_stale_minority_catches_up_each_time: stale_minority,

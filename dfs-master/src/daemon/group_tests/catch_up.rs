@@ -137,3 +137,12 @@ async fn m20_an_image_continues_after_lost_replies() {
         assert_eq!(reply == Ok(vote), is_accepted, "{from}: {reply:?}");
     }
 }
+
+#[tokio::test]
+async fn m19_a_trial_finds_a_disk_that_hangs_in_an_idle_group() {
+    let (masters, leader) = group("trial").await;
+    until_whole(&leader).await;
+    masters[2].disk.hold_syncs(true);
+    leader.member.try_disks(std::time::Duration::ZERO).await;
+    assert!(leader.member.status().keeping_up() < 3);
+}

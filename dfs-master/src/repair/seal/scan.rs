@@ -33,6 +33,9 @@ use std::{
 /// may have avoided a slow minion, and will try it again.
 const UNDER_REPLICATED_MAX: Duration = Duration::from_secs(20);
 
+/// How long a block may stay open. The scrub verifies only sealed blocks.
+const OPEN_MAX: Duration = Duration::from_secs(24 * 3600);
+
 /// The state that the scan carries from one tick to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Sealing {
@@ -40,6 +43,8 @@ pub(crate) struct Sealing {
     settling: Round,
     /// Open blocks that could have more copies, and since when.
     under_replicated: BTreeMap<BlockId, Duration>,
+    /// The time at which this leader first saw each open block.
+    opened: BTreeMap<BlockId, Duration>,
 }
 
 /// The cursor and findings of a scan of unsettled blocks, which may span several ticks.
@@ -51,6 +56,7 @@ struct Round {
     found: Unsettled,
     soon: BTreeSet<(SessionId, BlockId)>,
     under_replicated: BTreeMap<BlockId, Duration>,
+    opened: BTreeMap<BlockId, Duration>,
 }
 
 impl Sealing {
@@ -100,10 +106,7 @@ impl Sealing {
                     round.found.waiting.push(block);
                     round.found.fenced.extend((!is_open).then_some(session));
                 } else if row.state == BlockState::Open
-                    && (self.is_under_replicated(repair, block, &row, &mut round.under_replicated)
-                        || round.ending.contains(&block)
-                        || needs_seal(&repair.space, &row)
-                        || should_seal_early(repair, block, &row))
+                    && self.is_due(repair, block, &row, &mut round)
                 {
                     round.soon.insert((session, block));
                 }
@@ -149,6 +152,7 @@ impl Sealing {
             mut found,
             soon,
             under_replicated,
+            opened,
             ..
         } = round;
         for (session, block) in &soon {
@@ -160,11 +164,22 @@ impl Sealing {
                     .send_event(*session, Event::SealSoon(*block));
             }
         }
-        self.under_replicated = under_replicated;
+        (self.under_replicated, self.opened) = (under_replicated, opened);
         repair.ending.lock().retain(|block| !ending.contains(block));
         self.asked_to_seal = soon.into_iter().map(|(_, block)| block).collect();
         found.fenced.dedup();
         *repair.replicas.unsettled.lock() = found;
+    }
+
+    /// Whether the writer of an open block should seal it.
+    fn is_due(&self, repair: &Repair, block: BlockId, row: &BlockRow, round: &mut Round) -> bool {
+        let opened = self.opened.get(&block).copied().unwrap_or(repair.now());
+        round.opened.insert(block, opened);
+        self.is_under_replicated(repair, block, row, &mut round.under_replicated)
+            || repair.now() >= opened + OPEN_MAX
+            || round.ending.contains(&block)
+            || needs_seal(&repair.space, row)
+            || should_seal_early(repair, block, row)
     }
 
     /// Whether an open block has been under-replicated for too long. Records when that began.

@@ -74,7 +74,7 @@ async fn a_full_disk_allows_only_deletes_until_space_returns() {
     }
     assert_eq!(ticks.tick(&leader).await, Failed::new());
     let refused = change(&service, session, 2, make("b")).await;
-    assert!(matches!(refused, Err(FsError::ReadOnly(_))), "{refused:?}");
+    assert!(matches!(refused, Err(FsError::NoSpace(_))), "{refused:?}");
     let admin = AdminService {
         leader: Arc::clone(&leader),
     };
