@@ -83,10 +83,9 @@ mod waiting_as_root {
             printf 'reserve = "4MiB"\nlog-segment = "1MiB"\n' >> etc/dfs/master.toml"#);
         three_lines([&a, &b, &c]);
         a.until("dfs master lead a");
-        a.ok(
-            "cd mnt/dfs; mkdir -p tree/0; head -c 2M /dev/urandom | split -b 4000 - tree/0/
-            for i in $(seq 12); do dfs clone tree/0 tree/$i; done",
-        );
+        a.ok("cd mnt/dfs; mkdir -p tree/0; touch tree/0/{1..6}
+            for i in {1..10}; do setfattr -n user.$i -v $(printf %060000d 0) tree/0/*; done
+            for i in {1..7}; do dfs clone tree/0 tree/$i; done");
         c.until("test $(df -k --output=avail var/lib/dfs/master | tail -n 1) -lt 256");
         a.until("dfs status | grep 'master c is full'");
         a.until("dfs master list | grep 'one more loss stops'");
