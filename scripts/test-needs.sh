@@ -9,7 +9,7 @@ programs=(
     cc:build-essential fusermount3:fuse3 pgrep:procps fio:fio sqlite3:sqlite3 rsync:rsync git:git setfattr:attr
     setfacl:acl mkfs.ext4:e2fsprogs xfs_io:xfsprogs strace:strace ip:iproute2 ss:iproute2 vi:vim-tiny
     nft:nftables curl:curl fscrypt:fscrypt mdb_load:lmdb-utils inotifywait:inotify-tools
-    diff:diffutils tar:tar zstd:zstd python3:python3 openssl:openssl
+    diff:diffutils tar:tar zstd:zstd python3:python3 openssl:openssl btrfs:btrfs-progs
 )
 
 has() { command -v "$1" > /dev/null; }
@@ -121,6 +121,7 @@ lacks() {
     needs "a TMPDIR on a disk" 'test(slow::uncached::)' test "$(stat -fc %T "${TMPDIR:-/tmp}")" != tmpfs
     needs "restic 0.17.1 and minio, or micromamba to fetch them" 'test(/snapshots::(offsite|repository)::/)' has_offsite_tools
     needs "the history of git, as in a shallow clone" 'test(masters::upgrade::)' scripts/earlier-builds --check
+    needs btrfs 'test(as_root::btrfs_)' sh -c 'grep -qw btrfs /proc/filesystems || modprobe btrfs'
     needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'
     needs "Linux 6.6" 'test(the_birth_time_survives)' sh -c '{ echo 6.6; uname -r; } | sort -CV'
     needs "systemd-analyze 250" 'test(units_are_clean)' systemd-analyze --recursive-errors=one --version

@@ -87,30 +87,48 @@ fn clear(path: &Path) {
     }
 }
 
-/// A small loop-mounted ext4 file system, removed on drop.
+/// A small loop-mounted file system, removed on drop.
 #[derive(Debug)]
 pub struct SmallDisk {
     point: PathBuf,
+    /// A removed file with the space by which the file system had to be larger.
+    padding: Option<fs::File>,
 }
 
 impl SmallDisk {
     /// Mounts a new disk of `mebibytes` at `point`, backed by a file beside it. Needs root.
+    /// `DFS_TEST_DISK` names another file system than ext4.
     pub fn new(point: &Path, mebibytes: u64) -> SmallDisk {
-        let image = point.with_extension("ext4");
+        let kind = std::env::var("DFS_TEST_DISK");
+        SmallDisk::of(kind.as_deref().unwrap_or("ext4"), point, mebibytes)
+    }
+
+    /// Like [`SmallDisk::new`], with this file system.
+    pub fn of(kind: &str, point: &Path, mebibytes: u64) -> SmallDisk {
+        let (options, extra) = match kind.starts_with("ext") {
+            true => ("-m 0 -F", 0),
+            false => ("", 300),
+        };
+        let image = point.with_extension(kind);
         let file = fs::File::create(&image).expect("a file beside the mount point");
-        file.set_len(mebibytes << 20)
+        file.set_len((mebibytes + extra) << 20)
             .expect("a sparse file takes no space");
         fs::create_dir_all(point).expect("a mount point");
-        let (image, at) = (image.display(), point.display());
         shell::ok(&format!(
-            "PATH=$PATH:/sbin:/usr/sbin mkfs.ext4 -q -m 0 -F {image}"
+            "PATH=$PATH:/sbin:/usr/sbin mkfs.{kind} -q {options} {image:?} && mount -o loop {image:?} {point:?}"
         ));
-        shell::ok(&format!("mount -o loop {image} {at}"));
         // The loop device holds the file open until the unmount.
-        fs::remove_file(point.with_extension("ext4")).expect("was just made");
-        SmallDisk {
+        fs::remove_file(image).expect("was just made");
+        let mut disk = SmallDisk {
             point: point.to_path_buf(),
+            padding: None,
+        };
+        if extra > 0 {
+            let padding = disk.fill(mebibytes << 20);
+            disk.padding = fs::File::open(&padding).ok();
+            fs::remove_file(padding).expect("was just made");
         }
+        disk
     }
 
     /// The mount point.
@@ -124,7 +142,7 @@ impl SmallDisk {
         let ballast = self.point.join("ballast");
         let file = fs::File::create(&ballast).expect("the ballast file is created");
         let bytes = free.saturating_sub(leave);
-        kernel::fallocate(&file, 0, 0, bytes.max(1)).expect("ext4 allocates the free space");
+        kernel::fallocate(&file, 0, 0, bytes.max(1)).expect("the disk allocates the free space");
         ballast
     }
 }

@@ -2,6 +2,7 @@
 //! reusable.
 
 mod du;
+mod platforms;
 mod programs;
 
 use dfs_tests::{
