@@ -39,6 +39,21 @@ fn decline<T>(why: String) -> Result<T, Failure> {
     Err(Failure::Declined(why))
 }
 
+/// Removes the backups of a clock that was ahead, which would pass as the newest, if a complete one remains.
+fn skip_future(all: &mut Vec<&Backup>) {
+    let now = SystemClock.wall();
+    let count = all.partition_point(|one| !one.at.is_far_after(now));
+    if let Some(last) = all[count..].last()
+        && all[..count].iter().any(|one| one.is_complete)
+    {
+        let at = local(last.at);
+        eprintln!(
+            "dfs: skipping backups from the future; if this machine's clock is wrong, add --at '{at}'"
+        );
+        all.truncate(count);
+    }
+}
+
 /// The backup that the options select. An unfinished restore continues with its own.
 fn choose<'a>(
     args: &args::OffsiteRestore,
@@ -91,6 +106,9 @@ fn choose<'a>(
         return decline(format!(
             "the repository has backups of several file systems; choose one:{lines}"
         ));
+    }
+    if until.is_none() {
+        skip_future(&mut all);
     }
     let Some(at) = all.iter().rposition(|one| one.is_complete || args.partial) else {
         return decline("no complete backup matches; `dfs offsite list KEY` shows them, and --partial accepts a partial one".to_owned());

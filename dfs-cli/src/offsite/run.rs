@@ -29,6 +29,7 @@ use dfs_proto::service::{
     Offsite, OffsiteChange, OffsiteDetails, OffsiteProgress, OffsiteResult, OffsiteRun,
     RUN_RENEWAL, RUN_TERM,
 };
+use dfs_proto::time::Timestamp;
 use std::{fs::File, io::Write, path::Path, time::Duration};
 use tokio::{
     sync::watch,
@@ -74,11 +75,18 @@ fn unscheduled() -> Failure {
 /// Whether the interval has passed since the last backup, complete or partial.
 fn is_due(state: &Offsite, details: Option<&OffsiteDetails>) -> bool {
     let every = state.plan.every - EARLY_MAX.min(state.plan.every / 10);
-    let last = state
-        .complete
-        .map(|last| last.at)
-        .max(details.and_then(|details| details.saved));
-    last.is_none_or(|at| at.after(every) <= SystemClock.wall())
+    let last = [
+        state.complete.map(|last| last.at),
+        details.and_then(|details| details.saved),
+    ];
+    last.into_iter()
+        .flatten()
+        .all(|at| has_passed(every, at, SystemClock.wall()))
+}
+
+/// Whether an interval is over. A start in the future came from a wrong clock, and delays nothing.
+fn has_passed(interval: Duration, since: Timestamp, now: Timestamp) -> bool {
+    since.after(interval) <= now || since.is_far_after(now)
 }
 
 /// Runs `dfs offsite run`.
@@ -222,11 +230,15 @@ impl Work<'_> {
         self.note(restic.call(&["unlock"], STALL).await.map(drop), false);
 
         let (now, since, keep) = (self.run.at, self.state.since, self.state.plan.keep);
-        let weeks = |last: Option<_>, weeks| last.unwrap_or(since).after(UPKEEP * weeks) <= now;
+        let weeks = |last: Option<_>, weeks| has_passed(UPKEEP * weeks, last.unwrap_or(since), now);
+        let last = self.details.saved.unwrap_or(self.state.newest());
+        let before_gap =
+            Some(last).filter(|last| now.is_far_after(last.after(self.state.plan.every)));
+        let times = (now, before_gap);
         let keep = (!self.details.options.is_append_only).then_some(keep);
         if keep.is_some() && self.state.failure.iter().any(|(_, why)| why.contains(FULL)) {
             upkeep::release_reserve(restic);
-            self.note(upkeep::expire(restic, host, keep).await, true);
+            self.note(upkeep::expire(restic, host, keep, times).await, true);
             self.result.has_pruned = self.note(upkeep::prune(restic).await, true);
         }
         upkeep::hold_reserve(restic);
@@ -245,7 +257,7 @@ impl Work<'_> {
         self.note(saved, false);
 
         let (pruned, checked) = (self.details.pruned, self.state.checked.map(|(at, _)| at));
-        self.note(upkeep::expire(restic, host, keep).await, true);
+        self.note(upkeep::expire(restic, host, keep, times).await, true);
         // A prune discards the data of an unfinished backup, which the next run would reuse.
         if keep.is_some() && weeks(pruned, 1) && self.result.has_saved && !self.result.has_pruned {
             self.result.has_pruned = self.note(upkeep::prune(restic).await, !weeks(pruned, 2));

@@ -104,8 +104,9 @@ impl Saving<'_> {
             self.tags(PARTIAL).join(","),
         );
         // One damaged backup would end restic's own search for the last one.
-        let mut all = backups::listing(self.restic).await?.backups.into_iter();
-        let last = all.rfind(|one| self.host.strip_prefix(HOST) == Some(&one.filesystem));
+        let mut all = backups::listing(self.restic).await?.backups;
+        all.retain(|one| self.host.strip_prefix(HOST) == Some(&one.filesystem));
+        let last = all.iter().rfind(|one| one.at <= self.run.at).or(all.last());
         let parent = last.map_or("--force".to_owned(), |last| format!("--parent={}", last.id));
         let mut words = vec![
             "backup", "--host", self.host, "--tag", &tags, "--time", &time,

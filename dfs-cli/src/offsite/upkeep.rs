@@ -7,7 +7,7 @@ use super::{
 };
 use crate::args;
 use dfs_host::clock::{Clock, SystemClock};
-use dfs_proto::service::OffsiteChange;
+use dfs_proto::{service::OffsiteChange, time::Timestamp};
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -88,11 +88,13 @@ async fn beyond(
 
 /// Turns notes into tags. With a retention, also expires one file system's backups.
 ///
-/// A partial backup has the same retention, but displaces no complete one.
+/// A partial backup has the same retention, but displaces no complete one. A backup from the future displaces none.
+/// Nor does the one of `now` if it follows a gap, which may be a jump of the clock.
 pub(super) async fn expire(
     restic: &Restic,
     host: &str,
     keep: Option<[u16; 5]>,
+    (now, before_gap): (Timestamp, Option<Timestamp>),
 ) -> Result<(), Fault> {
     let Listing {
         mut backups,
@@ -105,6 +107,10 @@ pub(super) async fn expire(
         .zip(backups.last())
         .is_some_and(|(first, last)| first.at.after(DAY) <= last.at)
     {
+        let ahead = backups.iter().filter(|one| one.at > now).count();
+        let spare = u16::try_from(ahead + usize::from(before_gap.is_some())).unwrap_or(u16::MAX);
+        let keep = keep.map(|count| count.saturating_add(if count > 0 { spare } else { 0 }));
+        backups.retain(|one| one.at.after(DAY) <= before_gap.unwrap_or(now));
         let complete = beyond(restic, host, keep, &["--tag", COMPLETE]).await?;
         let any = beyond(restic, host, keep, &[]).await?;
         let is_expired = |one: &Backup| match one.is_complete {

@@ -32,8 +32,55 @@ fn states(machine: &Machine) -> String {
     machine.ok("dfs offsite list | grep -oE 'complete|partial' | xargs echo -n")
 }
 
+/// Starts a lone master whose clock is off by the days in the link `days`.
+const SHIFTED_INIT: &str = r#"cc -shared -fPIC -o shift.so -x c - << END
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    char days[16] = "";
+    int failed = syscall(SYS_clock_gettime, clock, now);
+    if (!failed && clock == CLOCK_REALTIME && readlink("$PWD/days", days, 15) > 0) now->tv_sec += atol(days) * 86400;
+    return failed;
+}
+END
+    LD_PRELOAD=$PWD/shift.so dfs init --masters 1"#;
+
 mod waiting_as_root {
     use super::*;
+
+    #[test]
+    fn the_weekly_prune_frees_only_garbage_and_a_wrong_clock_costs_no_backup() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        let shift = |days: i32| a.ok(&format!("ln -s -- {days} new; mv -T new days"));
+        let save = |text| {
+            a.ok(&format!(
+                "echo {text} 1<> mnt/dfs/file; dfs offsite run --if-due | grep complete"
+            ))
+        };
+        let garbage = "find ../repository/data -size +900k | grep -c . || true";
+        shift(-8);
+        a.ok(SHIFTED_INIT);
+        a.ok(&format!("{INIT} --keep 1d; {PLAIN}; head -c 1M /dev/urandom | restic backup --stdin; rm ../repository/snapshots/*"));
+        save("one");
+        assert_eq!(a.ok(garbage).trim(), "1");
+        shift(0);
+        save("two");
+        assert_eq!(a.ok(garbage).trim(), "0");
+        assert_eq!(states(&a), "complete complete");
+        a.ok("dfs offsite restore ../key first --at $(date -d -3days +%F); grep one first/file");
+
+        shift(400);
+        await_kind(&a, kind::LOCAL_CLOCK_DIFFERS, true);
+        a.ok("echo six > mnt/dfs/file; dfs snapshot create ahead; dfs offsite run");
+        shift(0);
+        await_kind(&a, kind::CLOCK_BEHIND, true);
+        save("ten");
+        a.ok("dfs offsite restore ../key last; grep ten last/file; test $(stat -c %Y last/file) -le $(date -d tomorrow +%s)
+              dfs snapshot create right; dfs clone mnt/dfs/file mnt/dfs/then --at ahead; grep six mnt/dfs/then
+              dfs snapshot list | grep right | grep -v $(date -d 400days +%Y-%m)");
+    }
 
     #[test]
     fn a_backup_is_complete_beside_a_forget_and_a_reader_and_obeys_its_options() {
