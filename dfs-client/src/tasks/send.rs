@@ -88,25 +88,44 @@ async fn sync(core: &Core, mut ends: Vec<(BlockId, u32)>) -> Result<Vec<(BlockId
     synced.await.unwrap_or(Err(Error::ShutDown))
 }
 
-/// Appends the content of all entries together, and returns their steps with the extents.
+/// Appends the content of all entries, each under its own policy, and returns their steps with the extents.
 async fn store(
     core: &Core,
     session: &Arc<Session>,
     entries: &[Entry],
 ) -> Result<(Vec<Step>, Stored), Error> {
-    let (mut steps, mut stored): (Vec<Step>, _) = (
-        entries.iter().map(|entry| entry.step.clone()).collect(),
-        Vec::new(),
-    );
-    let Some(last) = entries.iter().rfind(|entry| !entry.segments.is_empty()) else {
-        return Ok((steps, stored));
-    };
-    let owner = Owner {
-        inode: last.step.subject,
-        policy: last.policy,
-    };
+    let mut steps: Vec<Step> = entries.iter().map(|entry| entry.step.clone()).collect();
+    let (mut owners, mut stored) = (Vec::<Owner>::new(), Vec::new());
+    for entry in entries
+        .iter()
+        .rev()
+        .filter(|entry| !entry.segments.is_empty())
+    {
+        let (inode, policy) = (entry.step.subject, entry.policy);
+        if owners.iter().all(|owner| owner.policy != policy) {
+            owners.push(Owner { inode, policy });
+        }
+    }
+    // Otherwise each refused attempt would store the other content again.
+    let starved = core.blocks.starved();
+    owners.sort_by_key(|owner| !starved.contains(&owner.policy));
+    for owner in owners {
+        stored.extend(store_for(core, (session, owner), entries, &mut steps).await?);
+    }
+    Ok((steps, stored))
+}
+
+/// Appends the content under the policy of `owner` together, and adds its extents to the steps.
+async fn store_for(
+    core: &Core,
+    (session, owner): (&Arc<Session>, Owner),
+    entries: &[Entry],
+    steps: &mut [Step],
+) -> Result<Stored, Error> {
+    let is_owned = |entry: &Entry| !entry.segments.is_empty() && entry.policy == owner.policy;
     let segments: Vec<_> = entries
         .iter()
+        .filter(|entry| is_owned(entry))
         .flat_map(|entry| {
             entry
                 .segments
@@ -122,11 +141,11 @@ async fn store(
     {
         all = append(core, session, (Owner { policy, ..owner }, rides), &segments).await;
     }
-    let mut all = all?;
+    let (mut all, mut stored) = (all?, Vec::new());
     for (entry, step) in entries
         .iter()
-        .zip(&mut steps)
-        .filter(|(entry, _)| !entry.segments.is_empty())
+        .zip(steps)
+        .filter(|(entry, _)| is_owned(entry))
     {
         let sent = all.split_to(
             entry
@@ -148,7 +167,7 @@ async fn store(
         }
         stored.push((step.subject, sent));
     }
-    Ok((steps, stored))
+    Ok(stored)
 }
 
 /// The policy that has replaced the `old` one of the entries, if none of their files retains that.
