@@ -47,9 +47,14 @@ const DISK_BYTES: u64 = 8 << 30;
 
 /// The machine's clock plus an offset. With a start, it is the paused clock of the test's runtime.
 #[derive(Default)]
-pub(crate) struct SkippingClock(Mutex<Duration>, Option<Instant>);
+pub(crate) struct SkippingClock(Mutex<Duration>, Option<Instant>, Mutex<Duration>);
 
 impl SkippingClock {
+    /// Sets only the wall clock back.
+    pub(crate) fn set_back(&self, by: Duration) {
+        *self.2.lock().unwrap() += by;
+    }
+
     pub(crate) fn skip(&self, by: Duration) {
         *self.0.lock().unwrap() += by;
     }
@@ -66,6 +71,7 @@ impl Clock for SkippingClock {
             Some(_) => (0, self.monotonic()),
             None => (SystemClock.wall().as_nanos(), *self.0.lock().unwrap()),
         };
+        let base = base - self.2.lock().unwrap().as_nanos().cast_signed();
         Timestamp::from_nanos(base + i128::try_from(offset.as_nanos()).unwrap())
     }
 }
@@ -187,7 +193,7 @@ impl Cluster {
             address: free_address(),
             socket: String::new(),
             filesystem: FilesystemId(0),
-            clock: Arc::new(SkippingClock(Mutex::default(), start)),
+            clock: Arc::new(SkippingClock(Mutex::default(), start, Mutex::default())),
             minions: Vec::new(),
             master: None,
             data: folder.path().join("master"),
@@ -294,7 +300,11 @@ impl Cluster {
         let master = vec![self.address.clone()];
         let mut settings = dfs_minion::settings::Settings::local(vec![data.clone()], master);
         (settings.identity, settings.reserve) = (Some(member.folder.clone()), reserve);
-        let clock = Arc::new(SkippingClock(Mutex::default(), self.clock.1));
+        let clock = Arc::new(SkippingClock(
+            Mutex::default(),
+            self.clock.1,
+            Mutex::default(),
+        ));
         let life = CancellationToken::new();
         let running = if self.stores.is_some() {
             let seed = self.minions.len() as u64 + 1;

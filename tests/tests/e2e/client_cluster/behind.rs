@@ -183,6 +183,39 @@ async fn predicted_attributes_equal_those_of_the_master() {
     }
 }
 
+#[tokio::test]
+async fn deferred_changes_alter_the_times_after_the_clock_is_set_back() {
+    let cluster = Cluster::simulated().await;
+    let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
+    let top = warm(&ours, "top").await;
+    let file = put(&ours, top, "0", b"old").await.unwrap();
+    ours.sync_names().await.unwrap();
+    let before = tree(&ours, top).await;
+    let (right, mut poll) = (
+        ours.master_time(),
+        tokio::time::interval(Duration::from_millis(100)),
+    );
+    cluster.clock.set_back(Duration::from_secs(86_400));
+    while ours.master_time() >= right {
+        assert!(ours.master_time().millis_since(right) < 60_000);
+        poll.tick().await;
+    }
+    mkdir(&ours, top, "1")
+        .now_or_never()
+        .expect("is deferred")
+        .unwrap();
+    let handle = ours.open(file, OpenHow::default()).await.unwrap().file;
+    handle.write(Some(0), b"new", false).await.unwrap();
+    let predicted = tree(&ours, top).await;
+    handle.flush().await.unwrap();
+    let applied = tree(&theirs, top).await;
+    for (key, old) in &before {
+        let times = |attr: &Attr| (attr.mtime, attr.ctime);
+        assert!(old.mtime.is_far_after(applied[key].mtime), "{key:?}");
+        assert_eq!(times(&predicted[key]), times(&applied[key]));
+    }
+}
+
 /// Makes a directory and a file in it, so that later changes there need no request.
 pub(super) async fn warm(dfs: &Dfs, text: &str) -> InodeId {
     let top = mkdir(dfs, InodeId::ROOT, text).await.unwrap();
