@@ -276,14 +276,8 @@ impl Dfs {
         {
             return Ok(attr);
         }
-        loop {
-            // The backlog may deliver changes that the reply lacks.
-            let was_late = self.core.master.backlog.affects(inode);
-            let answer = ask!(self.core.master, "attributes", getattr(inode)).await?;
-            if !was_late || self.core.master.backlog.affects(inode) {
-                return Ok(self.learn(answer.answer, answer.source));
-            }
-        }
+        let reply = ask!(self.core.master, "attributes", getattr(inode)).await?;
+        Ok(self.learn(reply.answer, reply.source))
     }
 
     /// Like [`Dfs::getattr`], for an inode that may be open. The master retains only regular files

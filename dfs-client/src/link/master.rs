@@ -394,8 +394,10 @@ impl Master {
                 let query = ask(link.client.clone(), context, id);
                 self.checked(&session, (link, context), query)
             };
-            let asked = self.until_answered(what, None, send).await;
-            match asked {
+            let deliveries = self.backlog.deliveries();
+            match self.until_answered(what, None, send).await {
+                // The reply may lack changes that the backlog no longer adds to it.
+                Ok(_) if about.is_some() && deliveries != self.backlog.deliveries() => {}
                 Err(Error::Refused(FsError::SessionEnded(_))) => self.end(&session),
                 Err(Error::Refused(FsError::Lapsed)) => self.outwait_lapse(&session, round).await?,
                 Ok(answer) => return Ok(self.reply(answer, stamp)),

@@ -67,6 +67,8 @@ pub(crate) struct Backlog {
     fenced: AtomicU64,
     /// The last round whose dirty data is collected.
     collected: AtomicU64,
+    /// Counts the requests whose entries have left.
+    deliveries: AtomicU64,
     has_entries: AtomicBool,
     /// Held while entries are on their way, and while a removal changes the inodes of their stamps.
     pub(crate) sending: tokio::sync::Mutex<()>,
@@ -94,6 +96,14 @@ impl Backlog {
 
     pub(crate) fn collected(&self) -> u64 {
         self.collected.load(SeqCst)
+    }
+
+    pub(crate) fn deliveries(&self) -> u64 {
+        self.deliveries.load(SeqCst)
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.is_pending() && self.state.lock().stall.is_some()
     }
 
     pub(crate) fn is_interrupted(&self) -> bool {
@@ -227,6 +237,7 @@ impl Backlog {
     /// Removes the first `count` entries. If newer work had some `set_aside`, so is the rest of their session.
     pub(crate) fn remove(&self, count: usize, set_aside: Option<SessionId>) {
         self.update(|state| {
+            self.deliveries.fetch_add(1, SeqCst);
             state.unsent.entries.drain(..count);
             state.stall = None;
             state.records.0.drain(..count);

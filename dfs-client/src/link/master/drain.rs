@@ -12,7 +12,13 @@ use std::{sync::atomic::Ordering, time::Duration};
 /// The query behind a read of pages.
 pub(super) const VIEW: &str = "a view of a file";
 /// The queries behind the resolution of a path. Their callers add the changes of a stalled backlog.
-const OF_PATHS: [&str; 3] = ["attributes", "a lookup", "an extended attribute"];
+const OF_PATHS: [&str; 5] = [
+    "attributes",
+    "a parent",
+    "an access-control list",
+    "a lookup",
+    "an extended attribute",
+];
 
 impl Master {
     /// Makes all unsent changes late ones, and voids the caches.

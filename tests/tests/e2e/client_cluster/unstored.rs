@@ -135,6 +135,53 @@ async fn bytes_without_minions_become_late_alone() {
     }
 }
 
+#[tokio::test]
+async fn each_reply_about_an_open_file_includes_its_stalled_bytes() {
+    let mut cluster = Cluster::simulated().await;
+    let (top, ours) = (strict(&cluster).await, cluster.client().await);
+    let (file, theirs) = (create(&ours, top, "file").await, cluster.client().await);
+    ours.link(file.inode(), top, &name("link")).await.unwrap();
+    cluster.minions.pop().unwrap().stop().await;
+    file.write(None, DATA, false).await.unwrap();
+    let written = file.attr();
+    theirs.getattr(file.inode()).await.unwrap();
+    let got = ours.getattr(file.inode()).await.unwrap();
+    let found = ours.lookup(top, &name("file")).await.unwrap();
+    let listed = ours.readdir(top, 0, 9, true).await.unwrap().entries;
+    for attr in [got, found, listed[0].attr.clone().unwrap(), file.attr()] {
+        assert_eq!((attr.size, attr.mtime), (written.size, written.mtime));
+    }
+    let left = ours.unlink(top, &name("link")).await.unwrap();
+    for attr in [left, file.attr()] {
+        assert_eq!((attr.size, attr.links), (written.size, 1));
+    }
+    require(&cluster, top, 2).await;
+    assert_eq!(file.write(None, DATA, false).await, Ok(written.size));
+    assert!(content(&theirs, file.inode()).await == DATA.repeat(2));
+}
+
+#[tokio::test]
+async fn late_bytes_retain_their_policy_beside_those_of_another() {
+    let mut cluster = Cluster::simulated().await;
+    let (top, ours) = (strict(&cluster).await, cluster.client().await);
+    let files = [
+        create(&ours, top, "a").await,
+        create(&ours, ROOT, "b").await,
+    ];
+    ours.sync_all().await.unwrap();
+    let sessions = cluster.sessions().await;
+    cluster.minions.pop().unwrap().stop().await;
+    for (file, byte) in files.iter().zip(1..) {
+        file.write(None, &[byte; 9000], false).await.unwrap();
+    }
+    cluster.end_sessions(&sessions).await;
+    timeout(8 * SECOND, files[0].fsync()).await.unwrap_err();
+    require(&cluster, top, 2).await;
+    for (file, byte) in files.iter().zip(1..) {
+        assert!(content(&ours, file.inode()).await == [byte; 9000]);
+    }
+}
+
 /// Lets no bytes reach a minion, until the caller clears the flag.
 fn fill(cluster: &Tapped) -> Arc<AtomicBool> {
     let is_full = Arc::new(AtomicBool::new(true));
