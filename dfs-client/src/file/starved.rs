@@ -11,7 +11,7 @@ use crate::{
 use dfs_host::board::Row;
 use dfs_proto::{block::Copies, extent::INLINE_BYTES_MAX};
 use std::{collections::HashMap, sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The first and the longest pause between two requests while minions are missing.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -19,6 +19,8 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 const POLL: Duration = Duration::from_millis(50);
 /// The time without progress after which other files' data joins stalled data in the backlog.
 const CLEAR_WAIT: Duration = Duration::from_secs(1);
+/// The longest check of a mapped file before a collection.
+const SPARE_WAIT: Duration = Duration::from_secs(4);
 
 /// Paces the attempts of one wait for minions, and lists it.
 #[derive(Default)]
@@ -79,18 +81,58 @@ impl File {
         self.state.lock().committed.attr.policy
     }
 
+    /// Whether the file has dirty data without minions.
+    pub(crate) fn is_starved(&self) -> bool {
+        let needs_minions = !self.state.lock().buffer.is_replicated(u64::MAX);
+        needs_minions && self.core.blocks.starved().contains(&self.policy())
+    }
+
     /// Returns once the file has had dirty data without minions for this `time`.
     pub(crate) async fn until_starved(&self, time: Duration) {
         let mut since = Instant::now();
         loop {
             sleep(POLL).await;
-            let needs_minions = !self.state.lock().buffer.is_replicated(u64::MAX);
-            if !needs_minions || !self.core.blocks.starved().contains(&self.policy()) {
+            if !self.is_starved() {
                 since = Instant::now();
             } else if since.elapsed() >= time {
                 return;
             }
         }
+    }
+
+    /// Completes a fenced round with the dirty pages of a mapping, so that they do not queue behind stalled
+    /// data. They need no lease, and overwrite no newer work while the master has the file of their stamp.
+    pub(crate) async fn spare_pages(&self, round: u64) {
+        let has_pages = {
+            let state = self.state.lock();
+            state.has_only_pages && !state.buffer.is_empty()
+        };
+        if !has_pages || self.core.blocks.starved().contains(&self.policy()) {
+            return;
+        }
+        // Recalls wait meanwhile. The backlog takes the pages after a timeout.
+        let asked = timeout(SPARE_WAIT, async {
+            let attr = self.core.master.applied_attr(self.inode).await?;
+            // A late file does not repeat a failed send.
+            self.arrival(u64::MAX).await.map(|()| attr)
+        });
+        let Ok(Ok(attr)) = asked.await else { return };
+        let mut state = self.state.lock();
+        let stamp = state.base.stamp;
+        if stamp.version == Some(attr.data_version)
+            && stamp.matches(&attr, false)
+            && state.buffer.is_replicated(u64::MAX)
+            && !state.session.ended.is_cancelled()
+        {
+            state.lease.end();
+            state.round = round;
+            self.progress.notify_waiters();
+        }
+    }
+
+    /// Whether the file has yet to complete this round.
+    pub(crate) fn is_before(&self, round: u64) -> bool {
+        self.state.lock().round < round
     }
 
     /// Whether a write needs minions, and enough bytes wait for them already.

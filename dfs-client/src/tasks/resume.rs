@@ -15,7 +15,7 @@ use dfs_proto::{
 };
 use futures::future::join_all;
 use std::{sync::Arc, time::Duration};
-use tokio::time::sleep;
+use tokio::{task::coop::unconstrained, time::sleep};
 
 /// Opens a session after the `ended` one, however long that takes.
 pub(super) async fn next_session(core: &Core, table: &Table, ended: &Session) -> Arc<Session> {
@@ -63,7 +63,15 @@ pub(super) async fn complete_round(core: &Core, table: &Table, session: &Arc<Ses
     core.forget_names().await;
     core.attrs.doubt_all_pages();
     let files = table.all();
-    let are_recalled = join_all(files.iter().map(|file| file.recall_pages())).await;
+    // Under tokio's budget, each poll of all files would advance only 128 of them.
+    let are_recalled = unconstrained(join_all(files.iter().map(|file| file.recall_pages()))).await;
+    if !core.blocks.starved().is_empty() && !files.iter().any(|file| file.has_lost_lock()) {
+        let (blocked, all) = (backlog.blocked(), files.iter().zip(&are_recalled));
+        let free =
+            all.filter(|(file, is_recalled)| **is_recalled && !blocked.contains(&file.inode));
+        let checks = Vec::from_iter(free.map(|(file, _)| file.spare_pages(round)));
+        unconstrained(join_all(checks)).await;
+    }
     collect(core, table, session, round);
     for (file, is_recalled) in files.iter().zip(are_recalled) {
         // A dirty page that remains in the kernel would pass unchecked.
@@ -90,6 +98,7 @@ pub(crate) fn collect(core: &Core, table: &Table, session: &Session, round: u64)
     let open = open.map(|file| file.inode).collect();
     let (writes, _records): (Vec<_>, Vec<_>) = files
         .iter()
+        .filter(|file| file.is_before(round))
         .map(|file| file.collect(affected.contains(&file.inode)))
         .unzip();
     let mut writes: Vec<Entry> = writes.into_iter().flatten().collect();
