@@ -39,6 +39,12 @@ impl Call {
         OF_TASK.try_with(is_withdrawn).unwrap_or(false)
     }
 
+    /// Whether the master may have a change of the present call.
+    pub(crate) fn is_sent() -> bool {
+        let is_sent = |call: &Call| call.0.is_sent.load(Ordering::Relaxed);
+        OF_TASK.try_with(is_sent).unwrap_or(true)
+    }
+
     /// Fails if the present call is withdrawn, and else records whether the master may have its change.
     pub(crate) fn note_sent(is_sent: bool) -> Result<(), Error> {
         if is_sent && Call::is_withdrawn() {

@@ -12,7 +12,7 @@ use crate::{
     handles::Handles,
     listing::OpenDirectory,
     metrics::{Metrics, Verb},
-    retries::Retries,
+    retries::{Retries, detours::Detours},
 };
 use dfs_client::{Call, Error, Program, Settings};
 use dfs_host::{
@@ -82,6 +82,7 @@ pub(crate) struct Answers {
     write_backs: Arc<AtomicUsize>,
     pub(crate) interrupts: Interrupts,
     pub(crate) departures: Arc<Departures>,
+    pub(crate) detours: Arc<Detours>,
     pub(crate) retries: Arc<Retries>,
     /// The pending requests.
     pub(crate) board: Arc<Board<Request>>,
@@ -101,6 +102,7 @@ impl Answers {
             write_backs: Arc::default(),
             interrupts: Interrupts::default(),
             departures: Arc::default(),
+            detours: Arc::default(),
             retries: Arc::default(),
             board,
             metrics: Arc::default(),

@@ -4,6 +4,8 @@
 //! whole path once more. The mount pins the files that these lookups find. A directory was empty at its
 //! removal, so ENOENT is right for it.
 
+pub(crate) mod detours;
+
 use bytes::Bytes;
 use dfs_client::{Error, Program};
 use dfs_proto::{

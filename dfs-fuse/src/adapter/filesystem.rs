@@ -49,7 +49,9 @@ impl Filesystem for Adapter {
 
     fn getattr(&self, request: &Request, inode: INodeNo, by: Option<FileHandle>, reply: ReplyAttr) {
         let _turn = self.turn(request);
-        self.get_attributes(inode, by.is_some(), reply);
+        if let Some(reply) = self.delay_attributes(inode, reply) {
+            self.get_attributes(inode, by.is_some(), reply);
+        }
     }
 
     fn statx(

@@ -36,8 +36,9 @@ impl Adapter {
         if self.past.is_snapdir(&name) {
             return self.look_up_snapdir(asked, name, reply);
         }
-        if self.answers.retries.is_running() {
-            return self.look_up_again(asked, name, reply);
+        let detour = self.answers.detours.wait(&self.dfs);
+        if detour.is_some() || self.answers.retries.is_running() {
+            return self.look_up_again(asked, name, detour, reply);
         }
         let Some(reply) = self.replier.try_entry(reply, (asked.inode, &name)) else {
             return self.answers.metrics.hit(asked);
@@ -93,6 +94,20 @@ impl Adapter {
         let replier = self.replier.clone();
         let respond = move |reply, attr| replier.attributes(reply, attr);
         self.answers.later(asked, reply, work, respond);
+    }
+
+    /// Answers a getattr after the wait of a repeated rename. Returns the reply of any other caller.
+    pub(super) fn delay_attributes(&self, inode: INodeNo, reply: ReplyAttr) -> Option<ReplyAttr> {
+        let detour = self.answers.detours.wait(&self.dfs);
+        let Some(detour) = detour.filter(|_| !self.past.has(inode)) else {
+            return Some(reply);
+        };
+        let (asked, root) = (asked(Verb::Getattr, inode), self.root.clone());
+        self.attributes_later(asked, reply, async move {
+            detour.await;
+            root.getattr(asked.inode).await
+        });
+        None
     }
 
     /// Returns a callback that hides a removed name from the directory's open listings.
@@ -236,6 +251,7 @@ impl Adapter {
         let references = replier.references.clone();
         let renaming = (asked.inode != to).then(|| self.follower.renaming.clone());
         let invalidator = self.invalidator.clone();
+        let names = [(asked.inode, name.clone()), (to, new_name.clone())];
         let work = async move {
             let _held = (held, renaming);
             let pin = pin(&dfs, target.filter(|_| mode == RenameMode::Replace)).await?;
@@ -252,7 +268,7 @@ impl Adapter {
             invalidate_listings();
             Ok(())
         };
-        self.answers.later(asked, reply, work, move |reply, ()| {
+        self.rename_later((asked, names), reply, work, move |reply| {
             replier.moved(reply, (to, &moved), (asked.inode, exchanged.as_ref()));
             drop(record);
         });

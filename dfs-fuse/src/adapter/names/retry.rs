@@ -1,4 +1,4 @@
-//! The lookups of a call that the kernel repeats after ESTALE. Their results stay usable.
+//! The calls that the kernel repeats after ESTALE. The results of their lookups stay usable.
 
 use super::outage::Lookup;
 use crate::{adapter::shared::Adapter, answer::Request as Asked};
@@ -11,7 +11,8 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
 };
-use fuser::ReplyEntry;
+use fuser::{Errno, ReplyEmpty, ReplyEntry};
+use futures::future::OptionFuture;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -29,15 +30,53 @@ impl Adapter {
         }
     }
 
-    pub(super) fn look_up_again(&self, asked: Asked, name: Name, reply: ReplyEntry) {
+    /// Runs a rename, and has the kernel repeat it if it [stalls](crate::retries::detours).
+    pub(super) fn rename_later(
+        &self,
+        (asked, names): (Asked, [(InodeId, Name); 2]),
+        reply: ReplyEmpty,
+        rename: impl Future<Output = Result<(), Error>> + Send + 'static,
+        done: impl FnOnce(ReplyEmpty) + Send + 'static,
+    ) {
+        let (dfs, detours) = (self.dfs.clone(), self.answers.detours.clone());
+        let is_last = detours.end(&names) || self.answers.retries.is_running();
+        let (rename, invalidator) = (Box::pin(rename), self.invalidator.clone());
+        let work = async move {
+            tokio::select! {
+                biased;
+                renamed = rename => return renamed.map(|()| true),
+                () = detours.begin(&dfs, &names), if !is_last => {}
+            }
+            // A path of one name needs no request but that for its directory's rights.
+            for (parent, _) in names {
+                invalidator.attributes(parent);
+            }
+            Ok(false)
+        };
+        self.answers
+            .later(asked, reply, work, |reply, is_done| match is_done {
+                true => done(reply),
+                false => reply.error(Errno::ESTALE),
+            });
+    }
+
+    pub(super) fn look_up_again(
+        &self,
+        asked: Asked,
+        name: Name,
+        detour: Option<impl Future<Output = ()> + Send + 'static>,
+        reply: ReplyEntry,
+    ) {
         let (dfs, replier, retries) = (
             self.dfs.clone(),
             self.replier.clone(),
             self.answers.retries.clone(),
         );
         let refusal = self.refusal_in(asked.inode);
-        let work =
-            async move { Ok((find(&dfs, asked.inode, &name).await.map_err(refusal)?, name)) };
+        let work = async move {
+            OptionFuture::from(detour).await;
+            Ok((find(&dfs, asked.inode, &name).await.map_err(refusal)?, name))
+        };
         self.answers.later(
             asked,
             Lookup(reply),

@@ -317,3 +317,56 @@ mod waiting {
         cluster.end();
     }
 }
+
+#[test]
+fn a_stalled_file_holds_up_no_other_rename_or_mapping() {
+    let mut cluster = start(Shape {
+        mounts: 2,
+        ..Shape::default()
+    });
+    let [a, b] = cluster.paths();
+    shell::ok(&format!(
+        "cd {b:?}; mkdir strict from to; touch from/{{0,1}}; sync ."
+    ));
+    let policy = |least| format!("policy set /strict --copies 3 --copies-min {least}");
+    shell::ok(&cluster.dfs(&policy(3)));
+    cluster.minions[2].kill();
+    // Only this program has the files open, because each close waits.
+    let script = r#"
+import mmap, os, sys, threading, time
+file = os.open("mapped", os.O_CREAT | os.O_RDWR)
+os.ftruncate(file, 100000)
+pages = mmap.mmap(file, 0)
+moves = []
+for name in "01":
+    file = os.open(f"strict/{name}", os.O_CREAT | os.O_WRONLY)
+    os.fsync(file)
+    os.write(file, bytes(100000))
+    if name == "1":
+        pages[50000] = 1
+        os.stat(sys.argv[1] + "/strict/1")
+    assert os.lseek(file, 0, os.SEEK_END) == 100000
+    moves.append(threading.Thread(target=os.rename, args=(f"strict/{name}", f"to/{name}")))
+    moves[-1].start()
+    while open(f"/proc/self/task/{moves[-1].native_id}/stat").read().split()[2] == "R":
+        time.sleep(0.01)
+    for _ in range(10):
+        os.rename(f"from/{name}", "to/other")
+        os.rename("to/other", f"from/{name}")
+pages.flush()
+assert all(move.is_alive() for move in moves)
+os.mkdir("passed")
+for move in moves:
+    move.join()
+"#;
+    let mut moving = shell::start(&format!("cd {a:?}; python3 -c '{script}' {b:?}"));
+    wait::until(PATIENCE, "the other renames", || {
+        !moving.runs() || a.join("passed").exists()
+    });
+    shell::ok(&cluster.dfs(&policy(2)));
+    moving.end(PATIENCE).assert_success();
+    assert_eq!(fs::read(b.join("mapped")).unwrap()[50_000], 1);
+    for name in ["to/0", "to/1"] {
+        assert!(fs::read(b.join(name)).unwrap() == [0; 100_000]);
+    }
+}
