@@ -176,7 +176,11 @@ impl Upkeep {
             reserve.measure(room);
             *member.room.lock() = Some(reserve.usable(room));
         });
-        member.is_full.store(reserve.is_full(), Ordering::Relaxed);
+        // A failed checkpoint leaves pages in the file that pass for room.
+        let is_full = reserve.is_full()
+            || host.group.reader().checkpoint_failure().is_some()
+                && (host.disk.space()).is_ok_and(|space| space.free < host.settings.reserve);
+        member.is_full.store(is_full, Ordering::Relaxed);
         let resized = reserve.resized(&host.disk).await;
         let watched = measured.and(resized.map(|held| reserve.set_held(held)));
         host.group.measure_disk();
