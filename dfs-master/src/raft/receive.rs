@@ -192,6 +192,8 @@ impl Group {
         self.await_applier().await?;
         let entries = entries_after(previous, &bytes, envelope.vote)?;
         if !entries.is_empty() && self.spares_log() {
+            // The leader would resend these entries ten times a second.
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             return Err(later("its disk is full"));
         }
         let passing = self.pass_on(envelope.vote, (previous, commit), entries);
