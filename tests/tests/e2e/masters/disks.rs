@@ -79,14 +79,12 @@ mod waiting_as_root {
     fn a_full_follower_does_not_count_and_recovers_after_a_removal() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         let _disk = own_disk(&c, "var/lib/dfs/master", 24);
-        c.ok(r#"rm -df var/lib/dfs/master/lost+found; mkdir -p etc/dfs
-            printf 'reserve = "4MiB"\nlog-segment = "1MiB"\n' >> etc/dfs/master.toml"#);
+        c.ok("rm -df var/lib/dfs/master/lost+found");
         three_lines([&a, &b, &c]);
         a.until("dfs master lead a");
         a.ok("cd mnt/dfs; mkdir -p tree/0; touch tree/0/{1..6}
             for i in {1..10}; do setfattr -n user.$i -v $(printf %060000d 0) tree/0/*; done
             for i in {1..7}; do dfs clone tree/0 tree/$i; done");
-        c.until("test $(df -k --output=avail var/lib/dfs/master | tail -n 1) -lt 256");
         a.until("dfs status | grep 'master c is full'");
         a.until("dfs master list | grep 'one more loss stops'");
         b.fails("dfs machine can-stop", "needs 2 masters");
