@@ -142,7 +142,9 @@ impl SmallDisk {
         let ballast = self.point.join("ballast");
         let file = fs::File::create(&ballast).expect("the ballast file is created");
         let bytes = free.saturating_sub(leave);
-        kernel::fallocate(&file, 0, 0, bytes.max(1)).expect("the disk allocates the free space");
+        // btrfs reports more free space than it can allocate.
+        let mut sizes = (1..=bytes.max(1)).rev().step_by(1 << 20);
+        assert!(sizes.any(|size| kernel::fallocate(&file, 0, 0, size).is_ok()));
         ballast
     }
 }
