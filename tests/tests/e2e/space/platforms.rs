@@ -73,7 +73,6 @@ mod as_root {
             master: vec!["--reserve=32MiB".into()],
             minion: vec!["--reserve=16MiB".into()],
             master_disk: Some(160),
-            snapshots: false,
             minion_disk: Some(200),
             ..Shape::default()
         });
@@ -91,6 +90,8 @@ mod as_root {
             cluster.path().to_path_buf(),
             cluster.master_data().join("reserve"),
         );
+        // Without a reserve, old versions would need `dfs forget` after each removal.
+        shell::ok(&cluster.dfs("snapshot keep none"));
         pattern::write(&at.join("kept"), 1, MIB).unwrap();
         shell::ok(&format!("cd {at:?} && touch 0 1 2 && sync kept ."));
         let hogs =
