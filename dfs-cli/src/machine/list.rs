@@ -145,7 +145,7 @@ mod tests {
                 crashes: 0,
                 has_aborted: false,
             });
-        assert_eq!(cells(&machine, &mounts)[4], "0.4.0, mount 0.3.0");
+        assert_eq!(machine_cells(&machine, &mounts)[4], "0.4.0, mount 0.3.0");
         assert_eq!(
             as_json(&machine, &mounts)["mount_builds"],
             json!(["0.3.0", "0.4.0"])
