@@ -173,7 +173,7 @@ problems! {
     ).about(name);
     ClockBehind CLOCK_BEHIND "clock_behind" { name: String, gap_ms: u64 } => say(
         format!("The clock of master {name} is {} behind earlier changes: it is wrong now, or a clock was wrong then.", span(gap_ms)),
-        "Check it with `timedatectl`. If it is right, this note ends by itself.",
+        "Run `sudo timedatectl set-ntp true` there. If the clock is right, this note ends by itself.",
     ).about(name);
     LocalClockDiffers LOCAL_CLOCK_DIFFERS "local_clock_differs" { gap_ms: u64 } => say(
         format!("The clocks of the master and this machine are {} apart. File times come from the master's.", span(gap_ms)),
