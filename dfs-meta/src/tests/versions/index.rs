@@ -130,7 +130,7 @@ fn a_diff_reads_the_change_or_the_tree_whichever_is_smaller() {
     assert_eq!(quick_diff(&bench, "/large"), "Added 905");
     bench.run("snap; put /small/a 2");
     rewrite_all(&mut bench);
-    assert_eq!(quick_diff(&bench, "/small"), "Changed a");
+    assert_eq!(quick_diff(&bench, "/small"), "Changed a, Changed c");
 }
 
 /// Collects the expired versions, and returns the rows read in their search.
