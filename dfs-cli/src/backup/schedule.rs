@@ -72,7 +72,7 @@ pub(crate) async fn run(args: &args::Backup, out: &mut dyn Write) -> Result<(), 
     )
 }
 
-/// Removes the oldest files that are named like the `latest`, which stays even after a step of the clock.
+/// Removes the oldest files that are named like the `latest`. Those from the future stay, and displace none.
 fn expire(latest: &Path, prefix: &str, keep: usize) -> io::Result<()> {
     let is_dated = |path: &PathBuf| {
         let time = path
@@ -84,7 +84,7 @@ fn expire(latest: &Path, prefix: &str, keep: usize) -> io::Result<()> {
         })
     };
     let mut earlier = listing::try_entries(&latest.with_file_name("."))?;
-    earlier.retain(|path| is_dated(path) && path != latest);
+    earlier.retain(|path| is_dated(path) && path.as_path() < latest);
     earlier
         .iter()
         .rev()
@@ -119,4 +119,20 @@ async fn unschedule(master: &args::Master, out: &mut dyn Write) -> Result<(), Fa
         out,
         "no backups are expected; a timer on another machine still runs",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_from_the_future_displaces_no_other() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = ["x-2025", "x-2026", "x-2027", "x-2099"].map(|name| folder.path().join(name));
+        for file in &files {
+            fs::write(file, "").unwrap();
+        }
+        expire(&files[2], "x-", 2).unwrap();
+        assert_eq!(files.map(|file| file.exists()), [false, true, true, true]);
+    }
 }
