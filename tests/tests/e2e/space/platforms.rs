@@ -20,7 +20,8 @@ const MIB: u64 = 1 << 20;
 /// Takes the last block of a disk, as a growing log of another program does.
 fn exhaust(hog: &File) {
     for bits in (12..28).rev() {
-        while kernel::fallocate(hog, 0, hog.metadata().unwrap().len(), 1 << bits).is_ok() {}
+        while kernel::fallocate(hog, 0, hog.metadata().expect("is open").len(), 1 << bits).is_ok() {
+        }
     }
 }
 

@@ -118,12 +118,15 @@ pub(super) fn control(minion: MinionId) -> Calls<ControlRequest> {
     }
 }
 
+fn subject() -> Subject {
+    Subject {
+        directory: InodeId(99),
+        name: None,
+    }
+}
+
 pub(super) fn admin() -> Calls<AdminRequest> {
     let (inode, directory, minion) = (InodeId::ROOT, InodeId(99), MinionId(99));
-    let subject = || Subject {
-        directory,
-        name: None,
-    };
     calls! { AdminRequest;
         [Client, Admin] Status {}
         [Client, Admin] Find { path: "/".into() }
