@@ -281,7 +281,7 @@ impl Runner<'_> {
         let is_full = snapshots.space.reserve.lock().read_only();
         let grows = self.claim.purpose == Purpose::Clone && undo.report.done < undo.report.names;
         if is_full || grows && !clone::fits(snapshots, 0, 0).await? {
-            let why = "the disk of the master is too full; make space on it";
+            let why = "the disk of the master is full, or nearly; make space on it";
             return Err(FsError::NoSpace(why.to_owned()));
         }
         let mut work = match (work, job) {
