@@ -163,8 +163,12 @@ impl Blocks {
         self.shared.lock().entry(policy).or_default().clone()
     }
 
-    /// Whether small flushes under this policy have an open block on healthy minions.
+    /// Whether small flushes under this policy have an open block on healthy minions. A policy that needs
+    /// more than the usual two copies never has: it can starve alone, and its deferred bytes would hold up all later changes.
     pub(crate) fn is_ready(&self, session: &Session, policy: Option<Copies>) -> bool {
+        if policy.is_some_and(|policy| policy.least > 2) {
+            return false;
+        }
         let block = self.shared(policy).block.lock().clone();
         block.is_some_and(|block| {
             let is_open = block.session.id == session.id && block.closed_at().is_none();

@@ -49,10 +49,14 @@ async fn require(cluster: &Cluster, directory: InodeId, least: u32) {
 
 /// Returns a directory that needs all minions.
 async fn strict(cluster: &Cluster) -> InodeId {
+    needing(cluster, 3).await
+}
+
+async fn needing(cluster: &Cluster, least: u32) -> InodeId {
     let dfs = cluster.client().await;
     let directory = mkdir(&dfs, ROOT, "strict").await.unwrap();
     dfs.shutdown(SECOND).await.unwrap();
-    require(cluster, directory, 3).await;
+    require(cluster, directory, least).await;
     // A directory that was just contended yields no write leases.
     let _ = timeout(40 * SECOND, std::future::pending::<()>()).await;
     directory
@@ -104,7 +108,8 @@ async fn writers_without_minions_hold_up_no_other_file_and_obey_a_lower_policy()
 async fn bytes_without_minions_become_late_alone() {
     for is_deferred in [false, true] {
         let mut cluster = Cluster::simulated().await;
-        let (top, ours) = (strict(&cluster).await, writer(&cluster).await);
+        require(&cluster, ROOT, 1).await;
+        let (top, ours) = (needing(&cluster, 2).await, writer(&cluster).await);
         let (log, theirs) = (create(&ours, ROOT, "log").await, cluster.client().await);
         let inner = mkdir(&ours, top, "inner").await.unwrap();
         put(&ours, inner, "first", DATA).await.unwrap();
@@ -114,7 +119,7 @@ async fn bytes_without_minions_become_late_alone() {
         if is_deferred {
             deferred(file.flush());
         }
-        cluster.minions.pop().unwrap().stop().await;
+        join_all(cluster.minions.drain(1..).map(|minion| minion.stop())).await;
         let stall = async {
             if is_deferred {
                 mkdir(&ours, ROOT, "after").await.unwrap();
@@ -129,10 +134,29 @@ async fn bytes_without_minions_become_late_alone() {
         log.fsync().await.unwrap();
         assert!(ours.holds_unsent(Duration::MAX));
         save(&ours).await;
-        require(&cluster, top, 2).await;
+        require(&cluster, top, 1).await;
         file.fsync().await.unwrap();
         assert!(content(&theirs, file.inode()).await == DATA);
     }
+}
+
+#[tokio::test]
+async fn no_change_queues_behind_a_close_under_a_strict_policy() {
+    let mut cluster = Cluster::simulated().await;
+    let (top, ours) = (strict(&cluster).await, writer(&cluster).await);
+    let other = warm(&ours, "other").await;
+    let inner = mkdir(&ours, top, "inner").await.unwrap();
+    put(&ours, inner, "first", DATA).await.unwrap();
+    let file = create(&ours, inner, "file").await;
+    ours.sync_all().await.unwrap();
+    file.write(None, DATA, false).await.unwrap();
+    let mut close = std::pin::pin!(file.flush());
+    assert!(futures::poll!(&mut close).is_pending());
+    let later = deferred(put(&ours, other, "later", b"small"));
+    cluster.minions.pop().unwrap().stop().await;
+    assert_eq!(content(&cluster.client().await, later).await, b"small");
+    require(&cluster, top, 2).await;
+    close.await.unwrap();
 }
 
 #[tokio::test]
