@@ -27,6 +27,8 @@ pub(super) const COMPLETE: &str = "complete";
 pub(super) const LACKS: &str = "lacks:";
 /// Begins a tag with a path that the administrator has excluded.
 pub(super) const WITHOUT: &str = "without:";
+/// Begins a tag with the [rank](Backup::rank) of a backup whose time would put it before an earlier one.
+pub(super) const RANK: &str = "rank:";
 /// The folder of a backup with the file system's root.
 pub(super) const FILES: &str = "files";
 
@@ -56,6 +58,15 @@ pub(super) struct Backup {
 }
 
 impl Backup {
+    /// Grows with each backup of a file system, under any clock. Without a tag, it is the time in seconds.
+    pub(super) fn rank(&self) -> i64 {
+        let tagged = self
+            .tags
+            .iter()
+            .find_map(|tag| tag.strip_prefix(RANK)?.parse().ok());
+        tagged.unwrap_or(self.at.seconds)
+    }
+
     pub(super) fn paths(&self, kind: &str) -> Vec<String> {
         self.tags
             .iter()

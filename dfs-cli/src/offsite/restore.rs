@@ -39,10 +39,13 @@ fn decline<T>(why: String) -> Result<T, Failure> {
     Err(Failure::Declined(why))
 }
 
-/// Removes the backups of a clock that was ahead, which would pass as the newest, if a complete one remains.
+/// Removes the last backups if they are from the future and a complete one remains. Earlier releases write no rank.
 fn skip_future(all: &mut Vec<&Backup>) {
     let now = SystemClock.wall();
-    let count = all.partition_point(|one| !one.at.is_far_after(now));
+    let count = all
+        .iter()
+        .rposition(|one| !one.at.is_far_after(now))
+        .map_or(0, |at| at + 1);
     if let Some(last) = all[count..].last()
         && all[..count].iter().any(|one| one.is_complete)
     {
@@ -108,6 +111,7 @@ fn choose<'a>(
         ));
     }
     if until.is_none() {
+        all.sort_by_key(|one| one.rank());
         skip_future(&mut all);
     }
     let Some(at) = all.iter().rposition(|one| one.is_complete || args.partial) else {

@@ -1,7 +1,7 @@
 //! Saves the snapshot of a run as one backup, and decides whether that is complete (H9).
 
 use super::{
-    backups::{self, COMPLETE, FILES, HOST, LACKS, PARTIAL, WITHOUT, tag_of},
+    backups::{self, Backup, COMPLETE, FILES, HOST, LACKS, PARTIAL, RANK, WITHOUT, tag_of},
     masters::{has_run, state},
     private::Mount,
     restic::{FAILED, Fault, INCOMPLETE, Restic, STALL, Said, pattern_of},
@@ -86,12 +86,20 @@ impl Saving<'_> {
         Ok((mount, settings.len() as u64))
     }
 
-    fn tags(&self, state: &str) -> Vec<String> {
+    fn tags(&self, state: &str, earlier: &[Backup]) -> Vec<String> {
+        let last = earlier.iter().map(Backup::rank).max();
+        let rank = last
+            .filter(|last| *last >= self.run.at.seconds)
+            .map(|last| format!("{RANK}{}", last.saturating_add(1)));
         let without = self.excluded.iter().map(|path| tag_of(WITHOUT, path));
-        [state.to_owned()].into_iter().chain(without).collect()
+        [state.to_owned()]
+            .into_iter()
+            .chain(without)
+            .chain(rank)
+            .collect()
     }
 
-    async fn upload(&self) -> Result<Said, Fault> {
+    async fn upload(&self, all: &[Backup]) -> Result<Said, Fault> {
         let (root, time) = (self.folder.join(FILES), moment(self.run.at));
         let option = |path: &String| {
             format!(
@@ -101,11 +109,9 @@ impl Saving<'_> {
         };
         let (excluded, tags) = (
             Vec::from_iter(self.excluded.iter().map(option)),
-            self.tags(PARTIAL).join(","),
+            self.tags(PARTIAL, all).join(","),
         );
         // One damaged backup would end restic's own search for the last one.
-        let mut all = backups::listing(self.restic).await?.backups;
-        all.retain(|one| self.host.strip_prefix(HOST) == Some(&one.filesystem));
         let last = all.iter().rfind(|one| one.at <= self.run.at).or(all.last());
         let parent = last.map_or("--force".to_owned(), |last| format!("--parent={}", last.id));
         let mut words = vec![
@@ -133,10 +139,12 @@ impl Saving<'_> {
 
     /// Makes the backup, and records it in `result`.
     pub(super) async fn save(&self, result: &mut OffsiteResult) -> Result<(), Fault> {
+        let mut all = backups::listing(self.restic).await?.backups;
+        all.retain(|one| self.host.strip_prefix(HOST) == Some(&one.filesystem));
         let prepared = self.prepare().await;
         let (mount, own_bytes) =
             prepared.map_err(|why| Fault::new("the snapshot cannot be mounted", why))?;
-        let (said, was_mounted) = (self.upload().await, mount.is_mounted());
+        let (said, was_mounted) = (self.upload(&all).await, mount.is_mounted());
         mount.end().await;
         let said = said?;
         let summary = said
@@ -156,7 +164,7 @@ impl Saving<'_> {
             return Err(lost_claim());
         }
         let is_complete = said.code == 0 && !self.is_damaged;
-        let mut tags = self.tags(if is_complete { COMPLETE } else { PARTIAL });
+        let mut tags = self.tags(if is_complete { COMPLETE } else { PARTIAL }, &all);
         tags.extend(
             said.unread
                 .0

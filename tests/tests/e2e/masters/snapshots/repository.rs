@@ -80,6 +80,9 @@ mod waiting_as_root {
         a.ok("dfs offsite restore ../key last; grep ten last/file; test $(stat -c %Y last/file) -le $(date -d tomorrow +%s)
               dfs snapshot create right; dfs clone mnt/dfs/file mnt/dfs/then --at ahead; grep six mnt/dfs/then
               dfs snapshot list | grep right | grep -v $(date -d 400days +%Y-%m)");
+
+        shift(-2);
+        a.ok("echo end > mnt/dfs/file; dfs offsite run; dfs offsite restore ../key late; grep end late/file");
     }
 
     #[test]
