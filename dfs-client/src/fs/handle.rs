@@ -227,7 +227,9 @@ impl OpenFile {
         kill_privileges: bool,
     ) -> Option<Result<u64, Error>> {
         let len = u32::try_from(data.len()).ok()?;
-        let may = self.file.may_write() && !self.file.is_between_sessions();
+        let may = self.file.may_write()
+            && !self.file.is_between_sessions()
+            && !self.file.would_repeat_times();
         if !may || self.file.is_held_back(offset, len) || !self.core.try_room(len) {
             return None;
         }
@@ -312,6 +314,10 @@ impl OpenFile {
         kill_privileges: bool,
         gives_up: impl Fn() -> bool + Sync,
     ) -> Result<u64, Error> {
+        if self.file.would_repeat_times() {
+            // Errors are recorded on the file, and a timeout must not fail this write.
+            let _ = Box::pin(self.in_time("a write", self.file.flush())).await;
+        }
         let mut first = offset;
         // A bounded part at a time, so that the budget can be smaller than one write.
         for (number, part) in data.chunks(PART_BYTES).enumerate() {

@@ -106,6 +106,8 @@ pub(crate) struct Put {
 pub(crate) struct WriteBuffer {
     dirty: Dirty,
     dirty_mtime: Timestamp,
+    /// Since the last write, a caller has seen a later time than that write's.
+    has_shown_later: bool,
     kill_privileges: bool,
     /// The granted space that `dirty` occupies.
     charges: Vec<Charge>,
@@ -124,6 +126,7 @@ impl WriteBuffer {
         WriteBuffer {
             dirty: Dirty::new(buffers),
             dirty_mtime: mtime,
+            has_shown_later: false,
             kill_privileges: false,
             charges: Vec::new(),
             records: Vec::new(),
@@ -196,6 +199,16 @@ impl WriteBuffer {
         }
     }
 
+    /// Notes the ctime that a caller has seen.
+    pub(crate) fn note_shown(&mut self, ctime: Timestamp) {
+        self.has_shown_later |= ctime > self.dirty_mtime;
+    }
+
+    /// Whether a caller has seen uncommitted writes with a later time than their own.
+    pub(crate) fn has_shown_later(&self) -> bool {
+        self.has_shown_later && !self.is_empty()
+    }
+
     /// Layers the uncommitted writes over the plan of a read of `range`.
     pub(crate) fn paint(&self, plan: &mut Plan, range: FileRange) {
         if self.touches(range) {
@@ -251,6 +264,7 @@ impl WriteBuffer {
         let grown = self.dirty.write(offset, data);
         self.writes += 1;
         self.dirty_mtime = mtime;
+        self.has_shown_later = false;
         self.kill_privileges |= kill_privileges;
         let much = grown >= STREAM_BYTES || self.dirty.segments() >= SEGMENTS_MAX;
         Put {

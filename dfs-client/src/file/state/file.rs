@@ -208,7 +208,7 @@ impl File {
 
     /// Applies uncommitted writes to `attr`.
     pub(crate) fn overlay(&self, attr: &mut Attr) {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         if state.errors.is_lost() {
             return;
         }
@@ -221,6 +221,22 @@ impl File {
         }
         self.core.attrs.accesses.overlay(attr);
         state.buffer.overlay(attr);
+        state.buffer.note_shown(attr.ctime);
+    }
+
+    /// Whether another buffered write would repeat times that a caller has seen (N7).
+    /// A ctime that is ahead of the clock advances only once per commit.
+    pub(crate) fn would_repeat_times(&self) -> bool {
+        let state = self.state.lock();
+        let seen = state
+            .buffer
+            .has_shown_later()
+            .then_some(state.committed.attr.ctime);
+        drop(state);
+        seen.is_some_and(|ctime| {
+            let now = self.core.master.now();
+            ctime.changed(now, now) != now
+        })
     }
 
     /// Returns the cached attributes with uncommitted writes applied.

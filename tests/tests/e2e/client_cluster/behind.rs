@@ -191,15 +191,7 @@ async fn deferred_changes_alter_the_times_after_the_clock_is_set_back() {
     let file = put(&ours, top, "0", b"old").await.unwrap();
     ours.sync_names().await.unwrap();
     let before = tree(&ours, top).await;
-    let (right, mut poll) = (
-        ours.master_time(),
-        tokio::time::interval(Duration::from_millis(100)),
-    );
-    cluster.clock.set_back(Duration::from_secs(86_400));
-    while ours.master_time() >= right {
-        assert!(ours.master_time().millis_since(right) < 60_000);
-        poll.tick().await;
-    }
+    set_back(&cluster, &ours, 86_400).await;
     mkdir(&ours, top, "1")
         .now_or_never()
         .expect("is deferred")
@@ -213,6 +205,46 @@ async fn deferred_changes_alter_the_times_after_the_clock_is_set_back() {
         let times = |attr: &Attr| (attr.mtime, attr.ctime);
         assert!(old.mtime.is_far_after(applied[key].mtime), "{key:?}");
         assert_eq!(times(&predicted[key]), times(&applied[key]));
+    }
+}
+
+#[tokio::test]
+async fn each_buffered_write_alters_a_time_that_is_ahead() {
+    let cluster = Cluster::simulated().await;
+    let ours = writer(&cluster).await;
+    let file = put(&ours, InodeId::ROOT, "0", b"old").await.unwrap();
+    ours.sync_names().await.unwrap();
+    // The master follows only a step of over two hours.
+    set_back(&cluster, &ours, 7220).await;
+    let handle = ours.open(file, OpenHow::default()).await.unwrap().file;
+    let mut last = handle.attr().mtime;
+    let mut poll = tokio::time::interval(Duration::from_secs(1));
+    while last.is_far_after(ours.master_time()) {
+        poll.tick().await;
+    }
+    for _ in 0..4 {
+        match handle.try_write(Some(0), b"new", false) {
+            Some(wrote) => wrote.unwrap(),
+            None => handle.write(Some(0), b"new", false).await.unwrap(),
+        };
+        let seen = ours.getattr(file).await.unwrap().mtime;
+        assert!(seen > last);
+        last = seen;
+    }
+    handle.flush().await.unwrap();
+    assert_eq!(handle.attr().mtime, last);
+}
+
+/// Sets the master's clock back, and waits until the client has noticed.
+async fn set_back(cluster: &Cluster, ours: &Dfs, seconds: u64) {
+    let (right, mut poll) = (
+        ours.master_time(),
+        tokio::time::interval(Duration::from_millis(100)),
+    );
+    cluster.clock.set_back(Duration::from_secs(seconds));
+    while ours.master_time() >= right {
+        assert!(ours.master_time().millis_since(right) < 60_000);
+        poll.tick().await;
     }
 }
 
