@@ -47,6 +47,7 @@ struct Invitation {
 
 /// Runs `dfs init`.
 pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Failure> {
+    super::links::check_further(&args.machine.advertise)?;
     let named = place::chosen(&args.master).transpose()?;
     let named = named.and_then(|masters| masters.addresses.into_iter().next());
     let quickstart = named.as_ref().and_then(clusters::quickstart_of);

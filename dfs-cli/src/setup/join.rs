@@ -42,6 +42,7 @@ pub(crate) async fn run(
     identity: Option<&Path>,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
+    links::check_further(&args.machine.advertise)?;
     let mut token = match args.token == ["-"] {
         true => token_in(&input().map_err(machine("read the token"))?)?,
         false => token_in(&args.token.join(" "))?,

@@ -21,7 +21,7 @@ use futures::{
     future::join_all,
     stream::{self, FuturesUnordered},
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::UdpSocket, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// The pause between two rounds.
@@ -39,6 +39,20 @@ const REMEDY: &str = "Open these TCP ports in the firewalls, or add a route. If 
 
 /// A missing link, and the cause.
 type Fault = (String, String);
+
+/// Requires each host of `--advertise` after the first to be this machine's, because no server tries those.
+pub(super) fn check_further(hosts: &[String]) -> Result<(), Failure> {
+    for host in hosts.iter().skip(1) {
+        UdpSocket::bind((host.trim_matches(['[', ']']), 0)).map_err(|error| {
+            Failure::Declined(format!(
+                "{host} is not an address of this machine: {error}\n\
+                 Compare --advertise with `ip address`, or start the VPN. Add a forwarded address \
+                 afterwards, to `advertise` in /etc/dfs/minion.toml and master.toml."
+            ))
+        })?;
+    }
+    Ok(())
+}
 
 /// Fails with the links that a machine with these identities lacks.
 pub(super) async fn check(identities: &[Credentials], masters: &[String]) -> Result<(), Failure> {

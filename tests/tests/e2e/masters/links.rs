@@ -63,6 +63,20 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_further_address_must_belong_to_the_machine() {
+        let (_machines, [a, b]) = Machines::named(["a", "b"]);
+        a.ok("dfs init --no-mount");
+        let line = a.ok("dfs invite minion | grep -o 'dfs join .*'");
+        let options = format!("--advertise {},100.64.0.2", b.host().address());
+        let join = format!("{} {options}", line.trim());
+        for command in [&format!("dfs init {options}"), &join] {
+            b.fails(command, "100.64.0.2 is not an address of this machine");
+        }
+        b.ok("ip address add 100.64.0.2/24 dev eth0");
+        b.ok(&join);
+    }
+
+    #[test]
     fn a_default_route_of_ipv6_outranks_a_bridge() {
         let (_machines, [a]) = Machines::named(["a"]);
         a.ok(
