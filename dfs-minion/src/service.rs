@@ -12,7 +12,7 @@ use crate::{
     masters,
     metrics::Verb,
     standby::Catalog,
-    store::{Depth, READ_BYTES_MAX, Store, Work},
+    store::{Depth, Drive, READ_BYTES_MAX, Store, Work},
 };
 use dfs_host::{task, threads};
 use dfs_proto::{
@@ -27,7 +27,7 @@ use dfs_proto::{
     },
     wire::{Caller, Welcome, probe},
 };
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use parking_lot::RwLock;
 use std::{sync::Arc, time::Duration};
 use tarpc::context::Context;
@@ -282,6 +282,11 @@ impl Minion for Service {
         minion: MinionId,
         addresses: Vec<String>,
     ) -> Result<(), String> {
+        if addresses.is_empty() && self.own_identity.read().minion == Some(minion) {
+            let trials = Vec::from_iter(self.store.drives().into_iter().map(Drive::try_write));
+            join_all(trials).await;
+            return Ok(());
+        }
         let filesystem = self.own_identity.read().filesystem;
         let link = probe(
             self.appender.minions.keyring(),

@@ -71,6 +71,8 @@ pub(crate) struct Drive {
     crawls: AtomicBool,
     /// The earliest time of the next probe. It is held during one.
     probing: Mutex<Instant>,
+    /// Held during a trial write, so that a hang blocks only one thread.
+    trial: Arc<tokio::sync::Mutex<()>>,
     /// The start of each running write and sync of a block.
     writing: Mutex<Vec<Instant>>,
     /// Total size of the block files.
@@ -180,6 +182,7 @@ impl Drive {
             started: AtomicU64::new(0),
             crawls: AtomicBool::new(false),
             probing: Mutex::new(Instant::now()),
+            trial: Arc::default(),
             id,
             path,
             disk,
@@ -317,6 +320,26 @@ impl Drive {
             }
         }
         *next = began + began.elapsed().min(Duration::from_secs(6)) * 10;
+    }
+
+    /// Returns once a synced write has ended, unless the drive is out of service.
+    pub(crate) async fn try_write(self: Arc<Self>) {
+        if self.failed().is_some() {
+            return;
+        }
+        let turn = Arc::clone(&self.trial).lock_owned().await;
+        let drive = Arc::clone(&self);
+        self.threads.resume(move || {
+            let (_turn, _probing) = (turn, drive.probing.lock());
+            // The heartbeat reports a full or missing disk.
+            let _ = drive.timed(1, || {
+                disk::remove_if_there(&*drive.disk, PROBE)?;
+                let file = drive.disk.create(PROBE)?;
+                let written = file.write_at(&[&[0]], 0).and_then(|()| file.sync());
+                drive.disk.remove(PROBE).and(written)
+            });
+        });
+        drop(self.trial.lock().await);
     }
 
     /// The bytes that all writers sync in one round, and so a copy beside them.

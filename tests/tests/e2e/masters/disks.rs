@@ -59,6 +59,21 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn can_stop_finds_the_paused_disk_of_an_idle_minion() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        let disk = own_disk(&c, "var/lib/dfs/minion", 200);
+        c.ok("rm -df var/lib/dfs/minion/lost+found");
+        three_lines([&a, &b, &c]);
+        b.until("dfs machine can-stop");
+        let frozen = Frozen(disk.path());
+        shell::ok(&frozen.command("--freeze"));
+        b.fails("dfs machine can-stop", "writes need 2 minions");
+        b.until("dfs status | grep 'on c has not finished a write'");
+        drop(frozen);
+        b.until("dfs machine can-stop");
+    }
+
+    #[test]
     fn a_handover_outwaits_an_election_on_slow_disks() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         three_lines([&a, &b, &c]);

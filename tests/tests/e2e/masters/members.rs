@@ -246,6 +246,17 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn can_stop_needs_a_link_between_the_other_minions() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        a.until("dfs machine can-stop");
+        let address = c.host().address();
+        b.ok(&format!("ip rule add to {address} dport 7500 prohibit"));
+        a.fails("dfs machine can-stop", "writes need 2 minions");
+        a.until("dfs machine can-stop c");
+    }
+
+    #[test]
     fn a_spare_does_not_pass_for_a_survivor() {
         let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
         alpha.ok("dfs init");
