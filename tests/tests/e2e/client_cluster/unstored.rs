@@ -152,9 +152,11 @@ async fn no_change_queues_behind_a_close_under_a_strict_policy() {
     file.write(None, DATA, false).await.unwrap();
     let mut close = std::pin::pin!(file.flush());
     assert!(futures::poll!(&mut close).is_pending());
-    let later = deferred(put(&ours, other, "later", b"small"));
+    deferred(put(&ours, other, "later", b"small"));
     cluster.minions.pop().unwrap().stop().await;
-    assert_eq!(content(&cluster.client().await, later).await, b"small");
+    let theirs = cluster.client().await;
+    let later = theirs.lookup(other, &name("later")).await.unwrap();
+    assert_eq!(content(&theirs, later.inode).await, b"small");
     require(&cluster, top, 2).await;
     close.await.unwrap();
 }
