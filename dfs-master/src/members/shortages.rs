@@ -71,11 +71,11 @@ impl Member {
     /// Succeeds if this follower is too full to store removals, but has room for the leader's tables in place of its own.
     async fn would_fit(&self) -> Option<()> {
         let group = &self.host.group;
-        let is_stuck = self.is_full.load(Ordering::Relaxed)
-            && (group.is_choked.load(Ordering::Relaxed)
-                || group.reader().checkpoint_failure().is_some());
+        let is_stuck = group.is_choked.load(Ordering::Relaxed)
+            || (self.is_full.load(Ordering::Relaxed)
+                && group.reader().checkpoint_failure().is_some());
         let (tables, _) = self.room_of(group.leader().filter(|_| is_stuck)?).await?;
-        (tables < group.capacity(self.host.settings.log_segment)?).then_some(())
+        (tables < group.capacity()?).then_some(())
     }
 
     /// Waits until each voter has synced a write or no longer counts, because an idle disk hangs

@@ -6,10 +6,15 @@ use super::{
     group::Group,
     image::{Arriving, Stage},
     peers::ANSWERS_FOR,
+    segment::space_needed,
 };
 use dfs_host::{settings::show_bytes, threads};
 use dfs_meta::apply::Incoming;
-use dfs_proto::{error::FsError, log::record::Place, service::StreamPart};
+use dfs_proto::{
+    error::FsError,
+    log::record::{Place, record_bytes},
+    service::StreamPart,
+};
 use std::{
     fmt::Display,
     sync::{Arc, atomic::Ordering},
@@ -28,8 +33,9 @@ impl Group {
 
     /// Updates [`Group::is_choked`].
     pub fn measure_disk(&self) {
-        let is_choked = self.is_shared()
-            && (self.disk.space()).is_ok_and(|space| space.free < self.floor() / 4);
+        let least = self.needed.load(Ordering::Relaxed).max(self.floor() / 4);
+        let is_choked =
+            self.is_shared() && (self.disk.space()).is_ok_and(|space| space.free < least);
         self.is_choked.store(is_choked, Ordering::Relaxed);
     }
 
@@ -51,17 +57,29 @@ impl Group {
     }
 
     /// Whether this member leaves new entries to the others, because a failed append would stop it.
-    pub(super) fn spares_log(&self) -> bool {
+    pub(crate) fn spares_log(&self, entries: usize, bytes: usize) -> bool {
+        let records = (bytes + entries * record_bytes(1)) as u64;
+        let needed = match records > u64::from(self.shared.journal.room()) {
+            true => space_needed(&*self.disk, self.segment_bytes, records),
+            false => 0,
+        };
+        if self.needed.swap(needed, Ordering::Relaxed).max(needed) > 0 {
+            self.measure_disk();
+            // Even a member that the others need is of no use once it has stopped.
+            if (self.disk.space()).is_ok_and(|space| space.free < needed) {
+                return true;
+            }
+        }
         self.is_choked.load(Ordering::Relaxed)
             && (self.peers.now() < self.opened + ANSWERS_FOR || self.is_dispensable())
     }
 
     /// The largest tables with which this member would be writable after rejoining. `None` if it has none to delete.
-    pub fn capacity(&self, segment_bytes: u32) -> Option<u64> {
+    pub fn capacity(&self) -> Option<u64> {
         let (used, reusable) = self.shared.reader.file_bytes().ok()?;
         let space = self.disk.space().ok().filter(|_| used > 0)?;
         let log = Some(self.log_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes < u64::MAX);
-        let log = log.unwrap_or(0).saturating_sub(segment_bytes.into());
+        let log = log.unwrap_or(0).saturating_sub(self.segment_bytes.into());
         let reserved = self.reserve.min(space.total / 2) + 2 * self.floor();
         (space.free + used + reusable + log).checked_sub(reserved)
     }

@@ -113,6 +113,9 @@ pub struct Group {
     pub(super) disk: Arc<dyn Disk>,
     /// Four times the free space at which the master turns read-only.
     pub(super) reserve: u64,
+    pub(super) segment_bytes: u32,
+    /// The free bytes that the last append from a leader needed.
+    pub(super) needed: AtomicU64,
     pub(super) rewriter: Rewriter,
     /// The time of the start.
     pub(super) opened: Duration,
@@ -206,6 +209,8 @@ impl Group {
             set_back: CancellationToken::new(),
             lacks_room: CancellationToken::new(),
             reserve: opening.reserve.clamp(1 << 20, 256 << 20),
+            segment_bytes: opening.segment_bytes,
+            needed: 0.into(),
             rewriter,
             opened: shared.peers.now(),
             log_bytes: u64::MAX.into(),

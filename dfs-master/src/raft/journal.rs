@@ -156,6 +156,11 @@ impl Journal {
         Ok(Journal { shared })
     }
 
+    /// See [`Log::room`]. It is 0 while the log is in use.
+    pub(super) fn room(&self) -> u32 {
+        self.shared.log.try_lock().map_or(0, |log| log.room())
+    }
+
     /// Whether no job is unfinished, so that entries may be written at once.
     pub(crate) fn is_idle(&self) -> bool {
         let state = self.shared.state.lock();

@@ -234,12 +234,16 @@ impl Log {
         }
     }
 
+    /// The bytes left in the newest segment. A mark must always fit behind the last entry.
+    pub(super) fn room(&self) -> u32 {
+        (self.newest().bytes - self.tail).saturating_sub(MARK_BYTES)
+    }
+
     /// Appends entries; they are in the files afterwards, but not synced.
     pub(crate) fn append(&mut self, entries: &[Stored]) -> Result<(), LogError> {
         let mut from = 0;
         while from < entries.len() {
-            // A mark must always fit behind the last entry.
-            let free = (self.newest().bytes - self.tail).saturating_sub(MARK_BYTES);
+            let free = self.room();
             let mut taken = 0usize;
             let mut upto = from;
             while let Some(next) = entries.get(upto) {

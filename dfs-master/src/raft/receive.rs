@@ -191,7 +191,7 @@ impl Group {
         };
         self.await_applier().await?;
         let entries = entries_after(previous, &bytes, envelope.vote)?;
-        if !entries.is_empty() && self.spares_log() {
+        if !entries.is_empty() && self.spares_log(entries.len(), bytes.len()) {
             // The leader would resend these entries ten times a second.
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             return Err(later("its disk is full"));

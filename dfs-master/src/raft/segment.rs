@@ -112,6 +112,16 @@ pub(crate) fn has_spare(disk: &dyn Disk) -> bool {
     disk.open(SPARE).is_ok()
 }
 
+/// The free bytes that new segments of size `bytes` need for so many bytes of records.
+pub(crate) fn space_needed(disk: &dyn Disk, bytes: u32, records: u64) -> u64 {
+    let segments = records.next_multiple_of(bytes.into());
+    match has_spare(disk) || disk.open(SPARE_NEW).is_ok() {
+        true if records <= u64::from(bytes) => 0,
+        // A larger record cannot use the spare.
+        _ => segments + ANCHOR_BYTES,
+    }
+}
+
 /// Turns the spare into a segment: writes the header and syncs the file and its name.
 pub(crate) fn begin_segment(
     disk: &dyn Disk,

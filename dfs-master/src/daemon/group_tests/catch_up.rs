@@ -139,6 +139,19 @@ async fn m20_an_image_continues_after_lost_replies() {
 }
 
 #[tokio::test]
+async fn m19_a_follower_declines_entries_for_which_no_segment_fits() {
+    let (masters, _leader) = group("segment").await;
+    let log = &masters[2].services().member.host.group;
+    leave_free(&masters[2], 900 << 10);
+    assert!(log.spares_log(50, 4 << 20));
+    leave_free(&masters[2], 1 << 30);
+    until("the consent", || {
+        (!log.spares_log(50, 4 << 20)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn m19_a_trial_finds_a_disk_that_hangs_in_an_idle_group() {
     let (masters, leader) = group("trial").await;
     until_whole(&leader).await;
