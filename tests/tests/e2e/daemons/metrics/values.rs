@@ -38,9 +38,11 @@ fn metrics_follow_work_and_faults_and_are_documented() {
 fn work_is_counted(cluster: &Cluster, targets: &Targets) {
     let (here, there) = (cluster.path(), cluster.mounts[1].path());
     let dfs = dfs_tests::process::binary("dfs");
+    // A deferred create would count as a batch. Below a tight quota, none is deferred.
     shell::ok(&format!(
-        "cd {here:?}; mkdir a b c; dd if=/dev/urandom of=salaries bs=64k count=16 conv=fsync
-         cat {there:?}/salaries >/dev/null; chmod 600 salaries; {dfs:?} quota set a --inodes 7"
+        "cd {here:?}; mkdir a; {dfs:?} quota set a --inodes 7; mkdir a/b a/c; touch a/d a/e
+         dd if=/dev/urandom of=salaries bs=64k count=16 conv=fsync
+         cat {there:?}/salaries >/dev/null; chmod 600 salaries"
     ));
     let (master, [writer, reader]) = (&targets.master, &targets.mounts);
     for (address, key, count) in [
@@ -54,8 +56,8 @@ fn work_is_counted(cluster: &Cluster, targets: &Targets) {
         (writer, "mount_dirty_bytes", 0.0),
         (reader, "mount_written_bytes_total", 0.0),
         (master, "master_sessions", 2.0),
-        (master, "master_inodes", 5.0),
-        (master, "master_quota_used_inodes", 1.0),
+        (master, "master_inodes", 7.0),
+        (master, "master_quota_used_inodes", 5.0),
         (master, "master_quota_limit_inodes", 7.0),
         (master, "master_operations_in_flight", 0.0),
         (master, "master_under_replicated_blocks{copies_left=1}", 0.0),
