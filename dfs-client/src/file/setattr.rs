@@ -96,6 +96,11 @@ impl File {
         kill_privileges: bool,
     ) -> Result<(View, Source), Error> {
         let turn = self.in_order().await?;
+        // The kernel goes on writing back the pages of other handles during such an open.
+        if self.may_be_mapped() {
+            let state = &mut *self.state.lock();
+            state.was_passed |= state.handles > 1;
+        }
         let change = Change::Open {
             inode: self.inode,
             truncate: true,

@@ -55,7 +55,7 @@ pub(in crate::file) struct State {
     pub(in crate::file) is_claimed: bool,
     /// The start and the last batch of the commit that the master has not answered.
     pub(in crate::file) proposed: Option<(Instant, u64)>,
-    /// A recall has passed mapped pages, so a truncation may have overtaken them.
+    /// A recall or an open has passed mapped pages, so a truncation may have overtaken them.
     pub(in crate::file) was_passed: bool,
     /// No write under a lease has entered the buffer since it was empty.
     pub(in crate::file) has_only_pages: bool,

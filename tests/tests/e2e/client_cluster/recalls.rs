@@ -216,6 +216,24 @@ async fn a_passed_page_neither_regrows_a_file_nor_replaces_a_later_change() {
 }
 
 #[tokio::test]
+async fn a_page_that_a_truncating_open_overtakes_leaves_no_hole() {
+    let cluster = Tapped::simulated().await;
+    let (ours, theirs) = (cluster.client().await, cluster.client().await);
+    let mapped = create(&ours, "file").await;
+    write(&mapped, 0, &vec![7; 65_536]).await;
+    mapped.record_writes();
+    let how = OpenHow {
+        truncate: true,
+        kill_privileges: false,
+    };
+    let rewritten = ours.open(mapped.inode(), how).await.unwrap().file;
+    mapped.write_back(8192, &[1; 4096], false).await.unwrap();
+    write(&rewritten, 0, b"new").await;
+    let seen = open(&theirs, mapped.inode()).await;
+    assert!(read(&seen, 0, 65_536).await == *b"new");
+}
+
+#[tokio::test]
 async fn syncs_of_several_mapped_files_on_two_clients_do_not_deadlock() {
     let cluster = Tapped::simulated().await;
     let third = cluster.client().await;
