@@ -103,8 +103,11 @@ mod waiting_as_root {
         a.until("dfs status | grep 'master c is full'");
         a.until("dfs master list | grep 'one more loss stops'");
         b.fails("dfs machine can-stop", "needs 2 masters");
+        let alarm = format!("dfs status --json | grep {}", kind::MASTER_DISK_FULL);
+        a.until(&alarm);
         a.ok("rm -r mnt/dfs/tree; dfs forget mnt/dfs/tree");
         until_whole(&a);
+        a.until(&format!("! {alarm}"));
     }
 
     #[test]
