@@ -291,11 +291,13 @@ impl Reader {
         // An invalidation has no effect until the kernel has instantiated the inode from this
         // reply.
         self.invalidator.note_listed(attr.map(|attr| attr.inode));
-        let known = attr.map_or_else(|| kind_only(entry.inode, entry.kind), attr::to_kernel);
         let both = kept.attr_for.min(kept.name_for);
         let both = self.invalidator.entries().timeout(both);
         let directory = attr.filter(|attr| attr.kind == FileKind::Directory);
-        let both = directory.map_or(both, |attr| self.invalidator.places().timeout(attr, both));
+        let (known, both) = match attr.map(|attr| self.invalidator.presentable(attr, both)) {
+            Some((shown, left)) => (attr::to_kernel(&shown), left),
+            None => (kind_only(entry.inode, entry.kind), both),
+        };
         let generation = Generation(cache_grant.generation(entry.inode));
         let added = page.try_add(next, name, &known, (both, generation));
         if let Some(attr) = attr.filter(|_| added && P::ATTRS) {

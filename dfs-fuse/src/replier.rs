@@ -100,18 +100,15 @@ impl Replier {
         }
         self.invalidator
             .note_lookup(thread, (parent, name.clone()), directory);
-        let mut attr_for = kept.attr_for;
+        let (mut current, mut attr_for) = (attr::absent(), kept.attr_for);
         if let Some(attr) = &kept.attr {
-            attr_for = self.timeout(attr, attr_for);
+            let (shown, left) = self.invalidator.presentable(attr, attr_for);
+            (current, attr_for) = (attr::to_kernel(&shown), left);
             self.references.add(attr, Some((parent, name)));
         }
         let named = kept.attr.as_ref().map(|attr| attr.inode);
         self.invalidator
             .note_reply([parent].into_iter().chain(named));
-        let current = kept
-            .attr
-            .as_ref()
-            .map_or_else(attr::absent, attr::to_kernel);
         // A lookup also yields the owner, which is recalled only while the attributes are
         // cacheable.
         let name_for = match kept.attr_for.is_zero() {
@@ -123,8 +120,9 @@ impl Replier {
         reply.entry_with_ttls(&attr_for, &name_for, &current, generation);
     }
 
-    fn timeout(&self, attr: &Attr, left: Duration) -> Duration {
-        self.invalidator.places().timeout(attr, left)
+    fn send(&self, reply: impl AttrReply, attr: &Attr, left: Duration) {
+        let (shown, left) = self.invalidator.presentable(attr, left);
+        reply.send(&shown, left);
     }
 
     /// Replies to a lookup by id.
@@ -136,7 +134,7 @@ impl Replier {
         if current.kind == FileKind::Directory {
             self.invalidator.places().add(current.inode, None, || true);
         }
-        let left = self.timeout(&current, left);
+        let (current, left) = self.invalidator.presentable(&current, left);
         let (name_for, generation) = (
             Duration::ZERO,
             Generation(cache_grant.announce(current.inode)),
@@ -163,6 +161,7 @@ impl Replier {
             None => cache_grant.attr_or(answered),
         };
         self.references.add(&attr, name.map(|name| (parent, name)));
+        let (attr, ttl) = self.invalidator.presentable(&attr, ttl);
         let ttl = self.invalidator.entries().timeout(ttl);
         let generation = Generation(cache_grant.announce(attr.inode));
         reply.created(&ttl, &attr::to_kernel(&attr), generation, handle, flags);
@@ -194,7 +193,7 @@ impl Replier {
             return reply.refuse(Errno::ESTALE);
         }
         let (current, left) = cache_grant.attr_or(answered);
-        reply.send(&current, self.timeout(&current, left));
+        self.send(reply, &current, left);
     }
 
     /// Replies with the attributes after a change.
@@ -202,7 +201,7 @@ impl Replier {
         let cache_grant = self.dfs.cache_grant();
         self.invalidator.note_reply([answered.inode]);
         let (current, left) = cache_grant.attr_or(answered);
-        reply.send(&current, self.timeout(&current, left));
+        self.send(reply, &current, left);
     }
 
     /// Answers a getattr from the cache. Returns the unused reply on a miss.
@@ -211,9 +210,10 @@ impl Replier {
         match cache_grant
             .attr(inode)
             .filter(|_| !cache_grant.is_superseded(inode))
+            .filter(|(attr, _)| !self.invalidator.exposes_padding(inode, attr.size))
         {
             Some((current, left)) => {
-                reply.send(&current, self.timeout(&current, left));
+                self.send(reply, &current, left);
                 None
             }
             None => Some(reply),

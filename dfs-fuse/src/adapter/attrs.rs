@@ -8,7 +8,7 @@ use crate::{
     attr,
     forget::{Asks, Invalidator},
     metrics::Verb,
-    replier::{AttrReply, Replier},
+    replier::AttrReply,
     retries,
 };
 use dfs_client::{Dfs, Error};
@@ -30,12 +30,12 @@ impl Adapter {
         // sendfile and splice never ask, and rely on the size from a stat.
         let for_size = for_size || self.dfs.is_open_and_changing(asked.inode);
         // A raise can wait for the read that waits for a visitor.
-        let for_size = for_size
-            && !self
-                .invalidator
-                .places()
-                .visitors
-                .contains(&retries::thread());
+        let is_visit = self
+            .invalidator
+            .places()
+            .visitors
+            .contains(&retries::thread());
+        let for_size = for_size && !is_visit;
         let is_news = |attr: Attr| !self.invalidator.has_size(asked.inode, attr.size);
         let step = self
             .invalidator
@@ -49,20 +49,22 @@ impl Adapter {
                 None => return self.answers.metrics.hit(asked),
             }
         }
-        let (root, raising) = (self.root.clone(), for_size.then(|| self.replier.clone()));
-        let follower = self.follower.clone();
+        let (root, follower) = (self.root.clone(), self.follower.clone());
+        let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let work = async move {
             let mut attr = root.getattr(asked.inode).await?;
             if follower.is_due(asked.inode, &step) {
                 Box::pin(follower.prepare(asked.inode, step)).await;
             }
-            if let Some(Replier {
-                dfs, invalidator, ..
-            }) = raising
-            {
-                if Box::pin(dfs.catch_up()).await {
-                    attr = Box::pin(root.getattr(asked.inode)).await?;
-                }
+            if for_size && Box::pin(dfs.catch_up()).await {
+                attr = Box::pin(root.getattr(asked.inode)).await?;
+            }
+            let is_padded = !is_visit && invalidator.exposes_padding(asked.inode, attr.size);
+            if is_padded {
+                // This overtakes the reply, which therefore needs a raise.
+                Box::pin(invalidator.drop_padding(asked.inode, attr.size, || false)).await;
+            }
+            if for_size || is_padded {
                 invalidator
                     .raise_size(asked.inode, || dfs.cache_grant().size(asked.inode))
                     .await;
@@ -139,6 +141,8 @@ impl Adapter {
                 None => dfs.setattr(asked.inode, set).await,
             };
             if let Some(invalidator) = resizing {
+                let size = changed.as_ref().map_or(0, |attr| attr.size);
+                Box::pin(invalidator.drop_padding(asked.inode, size, || true)).await;
                 invalidator.follow_sizes().await;
             }
             changed

@@ -66,18 +66,20 @@ impl Written {
     fn is_in_cache(&mut self, at: u64) -> bool {
         let range = FileRange::of(self.offset, u64::from(self.len));
         self.invalidator.note_end(self.inode, range.end);
+        let is_padded = self.invalidator.exposes_padding(self.inode, range.end);
         if self
             .buffered
             .take()
             .is_some_and(|write| !write.raced(range))
         {
-            return at == self.offset;
+            return at == self.offset && !is_padded;
         }
         let since = self.arrived.elapsed();
-        if self
-            .replaces
-            .as_ref()
-            .is_some_and(|file| file.is_paged(since))
+        if is_padded
+            || self
+                .replaces
+                .as_ref()
+                .is_some_and(|file| file.is_paged(since))
         {
             return false;
         }
@@ -100,6 +102,11 @@ impl Written {
         }
         let may_hold = || self.waiting.as_ref().is_some_and(Waiting::may_hold);
         self.invalidator.written(self.inode, range, may_hold).await;
+        Box::pin(
+            self.invalidator
+                .drop_padding(self.inode, self.offset + len, may_hold),
+        )
+        .await;
         landed.map(drop)
     }
 }
@@ -304,7 +311,9 @@ impl Adapter {
         };
         match cached {
             Some(Ok(bytes))
-                if !fills_pages || !held.may_expose_padding(&self.dfs, size, &bytes) =>
+                if !fills_pages
+                    || !held.may_expose_padding(&self.dfs, size, &bytes)
+                        && held.try_pad((&self.replier, &looking), (offset, size), &bytes) =>
             {
                 // Update atime before the reply, so that the next stat sees it.
                 if counted {
@@ -316,11 +325,11 @@ impl Adapter {
             Some(Err(error)) => self.answers.refuse(asked, reply, &error),
             _ => {
                 let (dfs, metrics) = (self.dfs.clone(), self.answers.metrics.clone());
-                let (client, follower) = (dfs.clone(), self.follower.clone());
+                let (replier, follower) = (self.replier.clone(), self.follower.clone());
                 let work = async move {
                     let bytes = match fills_pages {
                         true => {
-                            held.fill((&client, &follower, &looking), offset, size)
+                            held.fill((&replier, &follower, &looking), offset, size)
                                 .await?
                         }
                         false => Some(held.file.read(offset, size).await?),

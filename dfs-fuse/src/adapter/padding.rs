@@ -7,7 +7,9 @@ use super::shared::HeldFile;
 use crate::{
     forget::TrackedRequest,
     moves::{End, Follower},
-    read_ahead, retries,
+    read_ahead,
+    replier::Replier,
+    retries,
 };
 use bytes::Bytes;
 use dfs_client::{Dfs, Error};
@@ -31,8 +33,49 @@ impl HeldFile {
                 && dfs.is_open_and_changing(self.file.inode())
     }
 
+    /// Registers a reply's padding if another mount may extend the file. Fails if it is exposed already.
+    pub(super) fn try_pad(
+        &self,
+        (
+            Replier {
+                dfs, invalidator, ..
+            },
+            request,
+        ): (&Replier, &TrackedRequest),
+        (offset, size): (u64, u32),
+        bytes: &[u8],
+    ) -> bool {
+        let inode = self.file.inode();
+        let may_grow = || {
+            dfs.is_open_and_changing(inode)
+                || invalidator.is_dropping(inode)
+                || dfs.try_getattr(inode).is_none()
+        };
+        bytes.len() == size as usize || !may_grow() || request.try_pad(offset + bytes.len() as u64)
+    }
+
     /// Reads for the page cache. Returns `None` if the request must fail.
     pub(super) async fn fill(
+        &self,
+        (replier, follower, request): (&Replier, &Follower, &TrackedRequest),
+        offset: u64,
+        size: u32,
+    ) -> Result<Option<Bytes>, Error> {
+        // Appends end this by filling the page, so only attempts that get no further count.
+        let (mut longest, mut attempts) = (0, 0);
+        let with = (&replier.dfs, follower, request);
+        while let Some(bytes) = self.fill_within_size(with, offset, size).await? {
+            attempts += usize::from(bytes.len() <= longest);
+            longest = longest.max(bytes.len());
+            if self.try_pad((replier, request), (offset, size), &bytes) || attempts == ATTEMPTS {
+                return Ok(Some(bytes));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads, and lowers the kernel's size to the end of the bytes.
+    async fn fill_within_size(
         &self,
         (dfs, follower, request): (&Dfs, &Follower, &TrackedRequest),
         offset: u64,
@@ -40,6 +83,7 @@ impl HeldFile {
     ) -> Result<Option<Bytes>, Error> {
         let mut last = None;
         for _ in 0..ATTEMPTS {
+            request.restart();
             let bytes = read_ahead::unless_stalled(size, self.file.read_kept(offset, size)).await?;
             if !self.may_expose_padding(dfs, size, &bytes) {
                 return Ok(Some(bytes));

@@ -57,11 +57,17 @@ impl Adapter {
         };
         // Unlike a write, this request has no flag for clearing set-user-id.
         let kill = request.uid() != Some(0);
+        let invalidator = self.invalidator.clone();
         let work = async move {
             let file = &held.file;
             match wanted {
                 Wanted::Space { keep_size } => file.allocate(range, keep_size, kill).await?,
                 Wanted::Zeros { keep_size } => file.punch(range, !keep_size, kill).await?,
+            }
+            if mode & libc::FALLOC_FL_KEEP_SIZE == 0 {
+                invalidator
+                    .drop_padding(asked.inode, range.end, || true)
+                    .await;
             }
             sync(&held).await
         };
@@ -90,6 +96,9 @@ impl Adapter {
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let work = async move {
             let copied = held.file.copy_from(&source.file, range, kill).await?;
+            invalidator
+                .drop_padding(asked.inode, at + copied, || true)
+                .await;
             // The kernel refreshes atime after a read, but not after a copy.
             let read = source.file.inode();
             if copied > 0 && source.counted && dfs.accessed(read) {

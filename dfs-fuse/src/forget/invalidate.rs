@@ -193,7 +193,7 @@ impl Invalidator {
 
     /// Notes that the kernel is not writing to the file, so no earlier read races with a write.
     pub(crate) fn no_write_in_flight(&self, inode: InodeId) {
-        self.shared.looks.discard_reads(inode, u64::MAX, ALL);
+        self.shared.looks.discard_fills(inode, ALL);
     }
 
     /// Whether the page invalidation of another open may still be pending.

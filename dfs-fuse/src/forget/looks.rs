@@ -12,8 +12,9 @@
 //! busy reader cannot starve a writer.
 
 mod shrinks;
+mod tails;
 
-use self::shrinks::Shrinks;
+use self::{shrinks::Shrinks, tails::Tails};
 use super::{
     fills::Fills,
     threads::{Proof, Receiver, Threads},
@@ -73,6 +74,7 @@ struct Activity {
     /// Reads in flight or just answered.
     reads: Vec<Read>,
     fills: Fills,
+    tails: Tails,
     /// Number of attribute invalidations.
     invalidations: u64,
     /// Number of page invalidations.
@@ -127,6 +129,7 @@ pub(crate) struct TrackedRequest {
     looks: RequestTracker,
     inode: InodeId,
     asks: Asks,
+    number: u64,
     invalidations: u64,
     receiver: Receiver,
 }
@@ -149,6 +152,7 @@ impl Drop for TrackedRequest {
     fn drop(&mut self) {
         if let Some(activity) = self.looks.table.lock().inodes.get_mut(&self.inode) {
             let answer = Answer(Instant::now(), self.receiver);
+            activity.tails.end(self.number);
             activity.end(self.asks, self.invalidations, (&self.looks.threads, answer));
         }
     }
@@ -191,6 +195,7 @@ impl Activity {
             under_way: 0,
             reads: Vec::new(),
             fills: Fills::default(),
+            tails: Tails::default(),
             invalidations: 0,
             dropped,
             unsure: None,
@@ -301,6 +306,7 @@ impl RequestTracker {
         activity.begin(asks, Instant::now());
         if let Asks::Pages(range) = asks {
             activity.fills.record(number, range);
+            activity.tails.begin(number, range);
         }
         let invalidations = activity.invalidations;
         drop(looks);
@@ -309,6 +315,7 @@ impl RequestTracker {
             looks,
             inode,
             asks,
+            number,
             invalidations,
             receiver: self.threads.caller(),
         }
@@ -335,6 +342,14 @@ impl RequestTracker {
     pub(crate) fn discard_reads(&self, inode: InodeId, number: u64, range: FileRange) {
         if let Some(activity) = self.table.lock().inodes.get_mut(&inode) {
             activity.fills.discard(number, range);
+            activity.tails.discard(number, range);
+        }
+    }
+
+    /// Notes that no read so far can race with a write.
+    pub(crate) fn discard_fills(&self, inode: InodeId, range: FileRange) {
+        if let Some(activity) = self.table.lock().inodes.get_mut(&inode) {
+            activity.fills.discard(u64::MAX, range);
         }
     }
 

@@ -5,7 +5,7 @@
 //! Unlike a reply it drops no page, so all cached ones must be valid.
 
 use super::{Call, Invalidator, READS_WAIT};
-use dfs_proto::id::InodeId;
+use dfs_proto::{attr::Attr, id::InodeId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -42,18 +42,65 @@ impl Invalidator {
             .with_size(inode, |known| *known = end.max(*known));
     }
 
+    /// Whether an invalidation of all pages of a file is queued or running.
+    pub(crate) fn is_dropping(&self, inode: InodeId) -> bool {
+        self.shared.work.lock().pages.contains_key(&inode)
+    }
+
+    /// Whether this size needs [`Invalidator::drop_padding`] first.
+    pub(crate) fn exposes_padding(&self, inode: InodeId, size: u64) -> bool {
+        self.shared.looks.safe_size(inode, size) < size
+    }
+
+    /// The attributes for a reply, and their timeout. A size stops short of padding, and the kernel then
+    /// asks again before it relies on it.
+    pub(crate) fn presentable(&self, attr: &Attr, left: Duration) -> (Attr, Duration) {
+        let size = self.shared.looks.safe_size(attr.inode, attr.size);
+        let left = match size < attr.size {
+            true => Duration::ZERO,
+            false => self.places().timeout(attr, left),
+        };
+        (
+            Attr {
+                size,
+                ..attr.clone()
+            },
+            left,
+        )
+    }
+
+    /// Drops the padding below `size`. Call this before each reply that must raise the kernel's size.
+    /// `may_hold` returns whether the request itself may block that page.
+    pub(crate) async fn drop_padding(
+        &self,
+        inode: InodeId,
+        size: u64,
+        may_hold: impl Fn() -> bool,
+    ) {
+        let looks = &self.shared.looks;
+        if let Some(range) = looks.padding(inode, size) {
+            let mut call = self.shared.drop_range(inode, range);
+            while !call.completes().await
+                && looks.padding(inode, size).is_some()
+                && (looks.holds(inode, range) || !may_hold())
+            {}
+        }
+        looks.pass_tails(inode, size).await;
+    }
+
     /// Raises the kernel's size of a file to the `newest` one, if there is any.
     pub(crate) async fn raise_size(&self, inode: InodeId, newest: impl Fn() -> Option<u64>) {
-        // A page that was read without a lease would show zeros after the old end.
+        // A page that was read without a lease may be older than that size.
         let until = Instant::now() + READS_WAIT;
-        while self.shared.work.lock().pages.contains_key(&inode) {
+        while self.is_dropping(inode) {
             if Instant::now() >= until {
                 return;
             }
             sleep(Duration::from_millis(1)).await;
         }
         let (_in_order, shared) = (self.shared.raising.read().await, self.shared.clone());
-        let Some(size) = newest().filter(|size| !self.has_size(inode, *size)) else {
+        let safe = newest().map(|size| shared.looks.safe_size(inode, size));
+        let Some(size) = safe.filter(|size| !self.has_size(inode, *size)) else {
             return;
         };
         let store = move || {
