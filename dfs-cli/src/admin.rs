@@ -314,7 +314,7 @@ impl Admin {
             return Ok(None);
         }
         let client = self.own_link().await;
-        let asked = self.call("status", client.occupancy(within(PAGE_TIMEOUT)));
+        let asked = self.call("status", client.occupancy(within(3 * PAGE_TIMEOUT)));
         if_offered(asked.await)
     }
 

@@ -12,7 +12,7 @@ use crate::{
     masters,
     metrics::Verb,
     standby::Catalog,
-    store::{Depth, Drive, READ_BYTES_MAX, Store, Work},
+    store::{Depth, READ_BYTES_MAX, Store, Work},
 };
 use dfs_host::{task, threads};
 use dfs_proto::{
@@ -282,8 +282,10 @@ impl Minion for Service {
         minion: MinionId,
         addresses: Vec<String>,
     ) -> Result<(), String> {
-        if addresses.is_empty() && self.own_identity.read().minion == Some(minion) {
-            let trials = Vec::from_iter(self.store.drives().into_iter().map(Drive::try_write));
+        let wakes = self.own_identity.read().minion == Some(minion);
+        if addresses.is_empty() && (wakes || minion == MinionId(0)) {
+            let drives = self.store.drives().into_iter();
+            let trials = Vec::from_iter(drives.map(|drive| drive.try_write(wakes)));
             join_all(trials).await;
             return Ok(());
         }

@@ -38,9 +38,12 @@ fn clock_note(sent: Timestamp, theirs: Timestamp) -> Option<Alarm> {
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
     let questions = async |admin: &Admin| {
         let mut condition = admin.condition(true).await?;
+        let sent = SystemClock.wall();
+        let occupancy = admin.occupancy().await?;
+        let clock = occupancy.and_then(|all| clock_note(sent, all.at));
         let group = admin.group().await?.unwrap_or_default();
-        // That question tries the masters' disks, and may have raised an alarm.
-        if group.keeping_up() < group.voters().1 {
+        // Both questions try disks, and may have raised an alarm.
+        if group.keeping_up() < group.voters().1 || occupancy.is_some_and(|all| !all.all_count) {
             condition = admin.condition(false).await?;
         }
         check_reach(admin, &mut condition).await;
@@ -53,11 +56,7 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
             ..
         } = condition;
         let snapshots = Summary::of(admin, named, offsite).await?;
-        let sent = SystemClock.wall();
-        let occupancy = admin.occupancy().await?;
-        fleet
-            .notes
-            .extend(occupancy.and_then(|all| clock_note(sent, all.at)));
+        fleet.notes.extend(clock);
         Ok((status, fleet, (snapshots, cold, occupancy), group))
     };
     let (admin, (status, fleet, (snapshots, cold, occupancy), group)) =

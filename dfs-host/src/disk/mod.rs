@@ -110,6 +110,17 @@ pub fn remove_if_there(disk: &dyn Disk, name: &str) -> io::Result<()> {
     }
 }
 
+/// The file that exists while a disk is tried or measured.
+pub const PROBE: &str = "probe";
+
+/// Writes, syncs and removes [`PROBE`]. Blocks while the disk hangs.
+pub fn try_write(disk: &dyn Disk) -> io::Result<()> {
+    remove_if_there(disk, PROBE)?;
+    let file = disk.create(PROBE)?;
+    let written = file.write_at(&[&[0]], 0).and_then(|()| file.sync());
+    disk.remove(PROBE).and(written)
+}
+
 /// Creates or replaces a file atomically and durably. The caller must have exclusive use of the
 /// temporary name `new`.
 pub fn replace(disk: &dyn Disk, name: &str, new: &str, parts: &[&[u8]]) -> io::Result<()> {

@@ -6,6 +6,7 @@ use crate::{
         absence, events, mounts,
         notify::{self, Notifier},
         reach::Prober,
+        trials,
     },
     members::Member,
     service::AdminService,
@@ -59,7 +60,12 @@ pub(super) async fn watch(leader: &Arc<Leader>, dials: bool) {
             }
         }
     };
-    tokio::join!(probing, recording, notifying);
+    let trying = async {
+        if dials {
+            trials::for_viewers(leader).await;
+        }
+    };
+    tokio::join!(trying, probing, recording, notifying);
 }
 
 /// Runs on every master until it is dropped.

@@ -46,6 +46,12 @@ pub struct Leader {
     pub checks: Runs,
     /// The links to minions that have failed twice in a row.
     pub reach: parking_lot::Mutex<Reach>,
+    /// The end of the last trial of the disks for `dfs status`. It is held during one.
+    pub tried: tokio::sync::Mutex<Option<Duration>>,
+    /// The start of a lone master's running trial.
+    pub own_trial: Arc<parking_lot::Mutex<Option<Duration>>>,
+    /// Whether a page or the metrics were read since their last trial.
+    pub is_viewed: std::sync::atomic::AtomicBool,
     /// The addresses of each new minion that has not been reached yet.
     pub newcomers: parking_lot::Mutex<BTreeMap<dfs_trust::IdentityId, Vec<String>>>,
     /// The IP address at which another machine has last reached this one.
@@ -88,6 +94,9 @@ impl Leader {
             activity: Activity::new(leadership.now()),
             checks: Runs::default(),
             reach: Default::default(),
+            tried: Default::default(),
+            own_trial: Default::default(),
+            is_viewed: Default::default(),
             newcomers: Default::default(),
             own_ip: Default::default(),
             announcing: Default::default(),

@@ -1,6 +1,10 @@
 //! Finds the reasons against stopping a machine now. Machines that are away count as stopped.
 
-use super::{find, reach::keyring};
+use super::{
+    find,
+    reach::keyring,
+    trials::{HANGS_AFTER, try_minions, usable},
+};
 use crate::leader::Leader;
 use dfs_host::report::{count, shell_word};
 use dfs_meta::tables::rows::ReplicaHealth;
@@ -11,11 +15,10 @@ use dfs_proto::{
     wire::{probe, within},
 };
 use futures::future::join_all;
-use std::{collections::BTreeSet, time::Duration};
-use tokio::time::timeout;
-
-/// A minion whose write has waited this long has a hanging disk.
-pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(10);
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// Among this many minions, all links are tried. Among more, only those to a minion with a failed probe.
 const MESH_MAX: usize = 4;
@@ -51,21 +54,17 @@ pub(crate) async fn hindrances(
         return Ok(found);
     }
     let (mut serving, mut others, mut leaving) = (BTreeSet::new(), Vec::new(), None);
-    let mut unusable = BTreeSet::from_iter(leader.reach.lock().from_here.keys().copied());
-    let minions = Vec::from_iter(leader.minions.roster.lock().iter().map(|(id, _)| id));
-    unusable.extend(minions.into_iter().filter(|minion| {
-        let load = leader.activity.minion(*minion, leader.now());
-        load.is_some_and(|load| load.waiting.longest >= HANGS_AFTER)
-    }));
-    let (hanging, unlinked) = try_minions(leader, name, &unusable).await;
-    unusable.extend(hanging);
+    let silent = try_minions(leader, Some(name), true).await;
+    let mut staying = usable(leader, Some(name));
+    staying.retain(|minion, _| !silent.contains(minion));
+    let unlinked = unlinked(leader, &staying).await;
     for (minion, member) in leader.minions.roster.lock().iter() {
         let host = &member.registration.host;
-        let serves = member.serves() && !away.contains(host) && !unusable.contains(&minion);
+        let serves = member.serves() && !away.contains(host) && staying.contains_key(&minion);
         if host != name && away.contains(host) && member.runs() {
             leaving = Some(host.clone());
         }
-        serving.extend((serves && host != name).then_some(minion));
+        serving.extend(serves.then_some(minion));
         let takes_writes = serves && member.free() > 0 && !unlinked.contains(&minion);
         others.extend((!member.drains && host != name).then(|| (host.clone(), takes_writes)));
     }
@@ -84,46 +83,33 @@ pub(crate) async fn hindrances(
     Ok(found)
 }
 
-/// Tries the other machines' minions. Returns those whose disk hangs, which goes unnoticed while it is
-/// idle, and those that another of them cannot reach.
-async fn try_minions(
-    leader: &Leader,
-    name: &str,
-    unusable: &BTreeSet<MinionId>,
-) -> (Vec<MinionId>, Vec<MinionId>) {
-    let (mut staying, mut hanging, mut unlinked) = (Vec::new(), Vec::new(), Vec::new());
+/// The staying minions that another of them cannot reach.
+async fn unlinked(leader: &Leader, staying: &BTreeMap<MinionId, Vec<String>>) -> Vec<MinionId> {
+    let mut unlinked = Vec::new();
     // While a cluster is being secured, no one keyring reaches all minions.
     if leader.trust.is_secured() && !leader.trust.is_closed() {
-        return (hanging, unlinked);
-    }
-    for (minion, member) in leader.minions.roster.lock().iter() {
-        if member.serves() && member.registration.host != name && !unusable.contains(&minion) {
-            staying.push((minion, member.registration.addresses.clone()));
-        }
+        return unlinked;
     }
     // The last round names only one failing peer, which may be the one that stops.
     let mut suspects = staying.clone();
-    suspects.retain(|(minion, _)| {
+    suspects.retain(|minion, _| {
         staying.len() <= MESH_MAX || leader.reach.lock().from_peer.contains_key(minion)
     });
     let (keyring, suspects) = (&keyring(leader), &suspects);
-    let trials = Vec::from_iter(staying.into_iter().map(|(minion, addresses)| async move {
-        let link = probe(keyring, Some(leader.host.filesystem), minion, &addresses).await;
+    let trials = Vec::from_iter(staying.iter().map(|(&minion, addresses)| async move {
+        let link = probe(keyring, Some(leader.host.filesystem), minion, addresses).await;
         let link = link.ok()?;
         let ask = |to, at| link.probe(within(2 * HANGS_AFTER), to, at);
-        // Without an address, a minion syncs a write to each disk. An earlier build replies with an error.
-        let hangs = timeout(HANGS_AFTER, ask(minion, Vec::new())).await.is_err();
         let dials = Vec::from_iter(suspects.iter().map(|(to, at)| ask(*to, at.clone())));
         let replies = join_all(dials).await;
-        Some((minion, hangs, replies))
+        Some((minion, replies))
     }));
-    for (minion, hangs, replies) in join_all(trials).await.into_iter().flatten() {
-        hanging.extend(hangs.then_some(minion));
-        for ((to, _), reply) in suspects.iter().zip(replies) {
+    for (minion, replies) in join_all(trials).await.into_iter().flatten() {
+        for (to, reply) in suspects.keys().zip(replies) {
             unlinked.extend((*to != minion && matches!(reply, Ok(Err(_)))).then_some(*to));
         }
     }
-    (hanging, unlinked)
+    unlinked
 }
 
 /// Adds a reason unless enough of the other daemons, given with their machines, are ready.

@@ -10,6 +10,7 @@ pub(crate) mod mounts;
 pub(crate) mod notify;
 pub(crate) mod reach;
 pub(crate) mod recovered;
+pub(crate) mod trials;
 
-pub(crate) use hindrances::{HANGS_AFTER, hindrances};
+pub(crate) use hindrances::hindrances;
 pub(crate) use list::{find, fleet, list};

@@ -29,16 +29,19 @@ use dfs_proto::{
     log::{BackupPart, StreamSpot},
     name::Name,
     service::{
-        Admin, Asker, BlockRecord, DiffPage, DiffRequest, DirectorySpace, Erased, Erasing,
-        Eviction, Forgotten, GroupStatus, Offsite, OffsiteChange, OffsiteDetails, OffsiteProgress,
-        PastEntries, PolicyStatus, QuotaStatus, Retention, SnapshotSpace, Snapshots, Status,
-        Subject, TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest, UndoState, UsagePart,
-        UsageRequest,
+        Admin, Asker, BlockRecord, CauseSpace, DiffPage, DiffRequest, DirectorySpace, Erased,
+        Erasing, Eviction, Forgotten, GroupStatus, Offsite, OffsiteChange, OffsiteDetails,
+        OffsiteProgress, PastEntries, PolicyStatus, QuotaStatus, Retention, SnapshotSpace,
+        Snapshots, Status, Subject, TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest,
+        UndoState, UsagePart, UsageRequest,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tarpc::context::Context;
 
 /// The group `nogroup`.
@@ -70,7 +73,8 @@ impl Admin for AdminService {
     }
 
     async fn occupancy(self, _: Context) -> Result<Occupancy, FsError> {
-        quotas::occupancy(&self.leader.space).await
+        let all_count = machines::trials::for_status(&self.leader).await;
+        quotas::occupancy(&self.leader.space, all_count).await
     }
 
     async fn lead(self, _: Context, member: u32) -> Result<(), FsError> {
@@ -430,6 +434,10 @@ impl Admin for AdminService {
         usage::directories(&self.leader.snapshots).await
     }
 
+    async fn snapshot_causes(self, _: Context) -> Result<Vec<CauseSpace>, FsError> {
+        usage::causes(&self.leader.snapshots).await
+    }
+
     async fn set_snapshot_floor(self, _: Context, bytes: u64) -> Result<(), FsError> {
         self.leader
             .snapshots
@@ -484,6 +492,10 @@ impl Admin for AdminService {
     }
 
     async fn condition(self, _: Context, lists_sessions: bool) -> Result<Condition, FsError> {
+        // A follower asks in this way for its page and metrics.
+        self.leader
+            .is_viewed
+            .fetch_or(!lists_sessions, Ordering::Relaxed);
         self.assess(lists_sessions)
     }
 

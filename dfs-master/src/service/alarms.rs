@@ -10,7 +10,7 @@ use dfs_proto::{
 use std::collections::BTreeSet;
 
 /// A write or sync of this duration shows a hanging disk.
-const HANGS_AFTER_MS: u64 = crate::machines::HANGS_AFTER.as_secs() * 1000;
+const HANGS_AFTER_MS: u64 = crate::machines::trials::HANGS_AFTER.as_secs() * 1000;
 
 /// The state from which alarms are derived.
 pub(super) struct Health<'a> {

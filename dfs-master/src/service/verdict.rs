@@ -7,7 +7,10 @@ use dfs_proto::{
     service::{AdminClient, Condition, Status},
     wire::{Client, Greeting, Revised, ServiceKind, UPKEEP_REVISION, dial_as, within},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::runtime::Handle;
 
 /// The timeout of the dial, and that of the call.
@@ -20,20 +23,24 @@ pub(crate) fn condition(
     lists_sessions: bool,
 ) -> Option<Result<Condition, FsError>> {
     match leader.cloned() {
-        Some(leader) => Some(AdminService { leader }.assess(lists_sessions)),
-        None => Handle::current().block_on(fetch(member)).map(Ok),
+        Some(leader) => {
+            leader.is_viewed.store(true, Ordering::Relaxed);
+            Some(AdminService { leader }.assess(lists_sessions))
+        }
+        None => Handle::current().block_on(fetch(member, true)).map(Ok),
     }
 }
 
-/// The status without the sessions, or `None` if no leader of this revision provides it.
+/// The status, or `None` if no leader of this revision provides it.
 pub(crate) async fn status(member: &Member, leader: Option<Arc<Leader>>) -> Option<Status> {
     match leader {
         Some(leader) => AdminService { leader }.overview().ok(),
-        None => Some(fetch(member).await?.status),
+        None => Some(fetch(member, false).await?.status),
     }
 }
 
-async fn fetch(member: &Member) -> Option<Condition> {
+/// The leader takes a question without the sessions for a viewer's, and tries the disks.
+async fn fetch(member: &Member, is_viewed: bool) -> Option<Condition> {
     let greeting = Greeting {
         service: ServiceKind::Admin,
         filesystem: Some(member.host.filesystem),
@@ -42,5 +49,9 @@ async fn fetch(member: &Member) -> Option<Condition> {
     let dialed = dial_as(&member.secrets.keyring, &address, &greeting, TIMEOUT).await;
     let link: Revised<AdminClient> = Revised::over(dialed.ok()?.link);
     let client = (link.revision >= UPKEEP_REVISION).then_some(link.client)?;
-    client.condition(within(TIMEOUT), false).await.ok()?.ok()
+    client
+        .condition(within(TIMEOUT), !is_viewed)
+        .await
+        .ok()?
+        .ok()
 }

@@ -44,7 +44,7 @@ pub(crate) fn fullest(
 }
 
 /// The size of the files, and the number of full quotas.
-pub(crate) async fn occupancy(space: &SpaceState) -> Result<Occupancy, FsError> {
+pub(crate) async fn occupancy(space: &SpaceState, all_count: bool) -> Result<Occupancy, FsError> {
     let all = space
         .scan(|reader| fullest(|after, limit| reader.quotas(after, limit)))
         .await?;
@@ -55,6 +55,7 @@ pub(crate) async fn occupancy(space: &SpaceState) -> Result<Occupancy, FsError> 
         full_quotas: from(100),
         nearly_full_quotas: from(Occupancy::NEARLY_FULL_PERCENT) - from(100),
         at: space.host.clock.wall(),
+        all_count,
     })
 }
 

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::marker::{self, MarkerError};
 use dfs_host::{
-    disk::{self, Disk, DiskSpace, is_scarce},
+    disk::{self, Disk, DiskSpace, PROBE, is_scarce},
     folder::FolderLock,
 };
 use dfs_proto::{id::DiskId, minion::DrainObstacle};
@@ -37,8 +37,7 @@ pub(crate) const DRAINING: &str = "draining";
 /// The file whose word `fast` or `slow` overrides the kernel's class of the disk.
 const CLASS: &str = "class";
 
-/// The file that measures a crawling disk, which gets no other writes.
-const PROBE: &str = "probe";
+/// The size of the file that measures a crawling disk, which gets no other writes.
 const PROBE_BYTES: u32 = 1 << 20;
 
 /// Free bytes required beyond the reserve to accept a new block.
@@ -322,22 +321,24 @@ impl Drive {
         *next = began + began.elapsed().min(Duration::from_secs(6)) * 10;
     }
 
-    /// Returns once a synced write has ended, unless the drive is out of service.
-    pub(crate) async fn try_write(self: Arc<Self>) {
-        if self.failed().is_some() {
+    /// Returns once a synced write has ended, if the drive serves. It does not count for the speed,
+    /// because it may include a spin-up.
+    pub(crate) async fn try_write(self: Arc<Self>, wakes: bool) {
+        if self.failed().is_some() || self.is_starting() {
             return;
         }
         let turn = Arc::clone(&self.trial).lock_owned().await;
-        let drive = Arc::clone(&self);
+        let (drive, began) = (Arc::clone(&self), Instant::now());
+        self.writing.lock().push(began);
         self.threads.resume(move || {
             let (_turn, _probing) = (turn, drive.probing.lock());
             // The heartbeat reports a full or missing disk.
-            let _ = drive.timed(1, || {
-                disk::remove_if_there(&*drive.disk, PROBE)?;
-                let file = drive.disk.create(PROBE)?;
-                let written = file.write_at(&[&[0]], 0).and_then(|()| file.sync());
-                drive.disk.remove(PROBE).and(written)
-            });
+            let _ = match wakes || drive.is_fast() {
+                true => disk::try_write(&*drive.disk),
+                // Removing a missing name waits for a frozen file system, but sends the disk no request.
+                false => disk::remove_if_there(&*drive.disk, PROBE),
+            };
+            drive.writing.lock().retain(|one| *one != began);
         });
         drop(self.trial.lock().await);
     }

@@ -20,7 +20,7 @@ use crate::{
         UndoState,
     },
     service::locator::GroupStatus,
-    service::space::{DirectorySpace, Eviction, SnapshotSpace},
+    service::space::{CauseSpace, DirectorySpace, Eviction, SnapshotSpace},
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing},
 };
@@ -58,6 +58,8 @@ pub struct Occupancy {
     pub nearly_full_quotas: u64,
     /// The time of these figures, by the leader's wall clock.
     pub at: crate::time::Timestamp,
+    /// Whether all minions and a lone master count, after the trial of their disks.
+    pub all_count: bool,
 }
 
 impl Occupancy {
@@ -319,5 +321,9 @@ pub trait Admin {
     async fn offsite_progress() -> Result<Option<OffsiteProgress>, FsError>;
 
     /// The size of the files, and the number of full quotas. Reads all quotas. Since revision 12.
+    /// It first tries the disks of the minions and of a lone master, which can take 25 s.
     async fn occupancy() -> Result<Occupancy, FsError>;
+
+    /// The quotas and files with the most old rows. Scans all of them. Since revision 12.
+    async fn snapshot_causes() -> Result<Vec<CauseSpace>, FsError>;
 }

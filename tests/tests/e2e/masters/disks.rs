@@ -1,6 +1,6 @@
 //! The disks of three machines are paused, slow or full.
 
-use super::{leader, three_lines, until_whole};
+use super::{leader, one_master, three_lines, until_whole};
 use crate::slow::disk::SlowDisk;
 use dfs_host::report::kind;
 use dfs_tests::{
@@ -71,6 +71,35 @@ mod waiting_as_root {
         b.until("dfs status | grep 'on c has not finished a write'");
         drop(frozen);
         b.until("dfs machine can-stop");
+    }
+
+    #[test]
+    fn the_first_status_finds_the_paused_disk_of_an_idle_minion() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        let disk = own_disk(&a, "var/lib/dfs/minion", 200);
+        a.ok("rm -df var/lib/dfs/minion/lost+found");
+        one_master(&[&a]);
+        a.until("dfs status --json | grep '\"surveyed\": *true'");
+        let frozen = Frozen(disk.path());
+        shell::ok(&frozen.command("--freeze"));
+        // A trial stands for a second.
+        wait::last(Duration::from_secs(1));
+        a.fails("dfs status --check", "on a has not finished a write");
+        drop(frozen);
+        a.until("dfs status > said; ! grep 'not finished' said");
+    }
+
+    #[test]
+    fn a_followers_page_and_metrics_find_paused_idle_disks() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        let disk = own_disk(&c, "var/lib/dfs", 1500);
+        three_lines([&a, &b, &c]);
+        c.ok("echo slow > var/lib/dfs/minion/class");
+        b.until("dfs status --check");
+        let frozen = Frozen(disk.path());
+        shell::ok(&frozen.command("--freeze"));
+        b.until("curl -fs 127.0.0.1:7480/metrics | grep 'disk_hangs.* 1$'");
+        b.until("curl -fs 127.0.0.1:7480 | grep 'The disk of master c takes'");
     }
 
     #[test]
