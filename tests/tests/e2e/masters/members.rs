@@ -246,6 +246,21 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_laptop_writes_through_the_one_minion_that_it_reaches() {
+        let (_machines, [a, b, c, laptop]) = Machines::named(["a", "b", "c", "laptop"]);
+        three_lines([&a, &b, &c]);
+        laptop.ok(&a.ok("chmod 777 mnt/dfs; dfs invite client"));
+        let rule = |to| format!("ip rule add to {to} dport 7500 prohibit");
+        laptop.ok(&rule(b.host().address()));
+        laptop.ok(&rule(c.host().address()));
+        laptop.until("dfs status | grep '^weakened.*reaches only 1 of 3'");
+        laptop.ok("seq 100000 > mnt/dfs/numbers; sync mnt/dfs/numbers");
+        b.ok("seq 100000 | cmp - mnt/dfs/numbers");
+        laptop.ok(&rule(a.host().address()));
+        laptop.until("dfs status | grep '^failing.*reaches no minion'");
+    }
+
+    #[test]
     fn can_stop_needs_a_link_between_the_other_minions() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         three_lines([&a, &b, &c]);

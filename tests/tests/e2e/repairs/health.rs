@@ -73,6 +73,12 @@ fn a_wrong_advertised_address_fails_the_status_check() {
             .iter()
             .any(|one| one.confirmed && one.addresses[0] == wrong)
     });
+    let first = check(&cluster);
+    first.assert_failure();
+    first.assert_says(&format!(": {wrong}"));
+    wait::until(wait::PATIENCE, "the leader's probes", || {
+        check(&cluster).output.contains("from the leader")
+    });
     assert_failing(&cluster, &format!(": {wrong}"));
 }
 
