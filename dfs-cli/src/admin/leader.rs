@@ -35,8 +35,8 @@ const HEAD_START: Duration = Duration::from_secs(2);
 struct Search<'a> {
     keyring: &'a Keyring,
     known: Vec<Address>,
-    /// The first master that answered without leading.
-    follower: Option<Address>,
+    /// The masters that answered without leading.
+    followers: Vec<Address>,
     errors: Vec<DialError>,
 }
 
@@ -63,7 +63,7 @@ pub(super) async fn dial(
     let mut search = Search {
         keyring,
         known: listed.clone(),
-        follower: None,
+        followers: Vec::new(),
         errors: Vec::new(),
     };
     search.learn(remembered.unwrap_or_default());
@@ -71,7 +71,7 @@ pub(super) async fn dial(
     loop {
         let until = Instant::now() + patience;
         if let Some((address, link)) = search.round(until).await {
-            let is_group = search.follower.is_some() || search.known.len() > listed.len();
+            let is_group = !search.followers.is_empty() || search.known.len() > listed.len();
             return Ok((
                 address,
                 link,
@@ -82,7 +82,8 @@ pub(super) async fn dial(
                 },
             ));
         }
-        let is_final = search.follower.is_none() || search.errors.iter().any(DialError::is_refusal);
+        let is_final =
+            search.followers.is_empty() || search.errors.iter().any(DialError::is_refusal);
         if is_final || started.elapsed() >= ELECTION {
             return Err(search.failure(masters).await);
         }
@@ -134,7 +135,9 @@ impl Search<'_> {
                 Ok(Some((address, Err(DialError::NotLeader { masters, .. })))) => {
                     waiting.push_back(address.relayed());
                     followers.push(address.clone());
-                    self.follower.get_or_insert(address);
+                    if !self.followers.contains(&address) {
+                        self.followers.push(address);
+                    }
                     let leader = masters.first().cloned();
                     waiting.extend(self.learn(masters));
                     waiting
@@ -149,14 +152,14 @@ impl Search<'_> {
     async fn failure(self, masters: &Masters) -> Failure {
         let errors: Vec<_> = self.errors.iter().map(DialError::to_string).collect();
         let mut why = errors.join("; ");
-        let alarms = match &self.follower {
-            Some(follower) => alarms(self.keyring, follower).await,
-            None => String::new(),
-        };
+        // Only the sender knows of an image.
+        let asked = self.followers.iter().map(|one| alarms(self.keyring, one));
+        let mut all = futures::future::join_all(asked).await.into_iter();
+        let alarms = all.find(|one| !one.is_empty()).unwrap_or_default();
         if alarms.is_empty() && self.errors.iter().any(DialError::is_refusal) {
             return Failure::Untrusted(why);
         }
-        if let Some(follower) = &self.follower {
+        if let Some(follower) = self.followers.first() {
             why = match describe(self.keyring, follower).await {
                 Some(group) if group.leader().is_some() => why,
                 Some(group) if group.voters().1 == 0 => {

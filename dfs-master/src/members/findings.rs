@@ -74,6 +74,13 @@ impl Member {
             alarms.push(Problem::MasterKept { name }.alarm());
         }
         let peers = &self.host.group.peers;
+        // An elected master serves only once a majority has its log, which may take an image.
+        for one in status.masters.iter().filter(|_| status.leader().is_none()) {
+            if let Some(why) = peers.transfer(one.member) {
+                let (name, margin) = (status.name(one), "the group has no leader yet".to_owned());
+                alarms.push(Problem::MasterBehind { name, why, margin }.alarm());
+            }
+        }
         let namesakes = peers
             .all()
             .into_values()

@@ -330,6 +330,14 @@ impl Peers {
             .describe(state.member, reached, heard.unwrap_or_else(|| self.now()))
     }
 
+    /// Describes the image that this master is sending to a member.
+    pub fn transfer(&self, member: u32) -> Option<String> {
+        let mut arrears = self.arrears.lock();
+        arrears.of(member).image?;
+        let reached = arrears.of(member).reached;
+        arrears.describe(member, reached, self.now())
+    }
+
     /// A number that changes while bytes reach a member, or while it works off its backlog. With
     /// `counts_answers`, each of its answers changes the number too.
     pub(super) fn progress(&self, member: u32, address: &str, counts_answers: bool) -> u64 {

@@ -9,6 +9,7 @@ use dfs_proto::{
     payload::Payload,
     service::{Envelope, MemberState, StreamPart},
 };
+use std::sync::Arc;
 
 fn leave_free(master: &Master, bytes: u64) {
     let space = master.disk.space().unwrap();
@@ -50,9 +51,8 @@ async fn m19_a_voter_that_is_behind_neither_counts_nor_takes_over() {
     members::hand_over(&leader, slow).await.unwrap();
 }
 
-#[tokio::test]
-async fn m20_the_log_outlasts_an_image_and_the_status_follows_it() {
-    let (mut masters, leader) = group("m20").await;
+/// Restarts the third master, and pauses the image that it then needs.
+async fn stall_an_image(masters: &mut [Master], leader: &Arc<Leader>) {
     let log = &leader.host.group;
     // Until its next report, a member's first image still retains the log for a minute.
     let joined = log.applied();
@@ -67,15 +67,35 @@ async fn m20_the_log_outlasts_an_image_and_the_status_follows_it() {
     masters[2].cut_power().await;
     // That is too little for the log of an absent member.
     leave_free(&masters[0], 3 * u64::from(leader.host.settings.log_segment));
-    let missed = change(&leader, 2).await;
+    let missed = change(leader, 2).await;
     leader.checkpoint().await.unwrap();
     until("the purge", || (log.purged() >= missed).then_some(())).await;
     masters[2].disk.set_capacity(0);
     masters[2].start(&[]).await;
-    until_alarm(&leader, "too little for an image").await;
+    until_alarm(leader, "too little for an image").await;
     masters[2].disk.hold_syncs(true);
     leave_free(&masters[2], 1 << 30);
-    until_alarm(&leader, "has received").await;
+    until_alarm(leader, "has received").await;
+}
+
+#[tokio::test]
+async fn m20_a_group_without_a_leader_names_the_image_that_it_awaits() {
+    let (mut masters, leader) = group("awaited").await;
+    stall_an_image(&mut masters, &leader).await;
+    masters[1].cut_power().await;
+    until("the finding", || {
+        let mut all = leader.member.findings().into_iter();
+        all.find(|one| one.what.contains("of an image"))
+    })
+    .await;
+    masters[2].disk.hold_syncs(false);
+}
+
+#[tokio::test]
+async fn m20_the_log_outlasts_an_image_and_the_status_follows_it() {
+    let (mut masters, leader) = group("m20").await;
+    let log = &leader.host.group;
+    stall_an_image(&mut masters, &leader).await;
     let later = change(&leader, 3).await;
     leader.checkpoint().await.unwrap();
     assert!(log.purged() < later);
