@@ -3,12 +3,17 @@
 //! Cleanup sends SIGTERM, aborts the FUSE connection, kills the daemon and detaches the mount
 //! point.
 
-use crate::{kernel, process::Daemon, wait};
+use crate::{
+    kernel,
+    process::{Daemon, binary},
+    wait,
+};
 use std::{
     ffi::OsString,
     fs::{self, File},
     io::Write,
     path::{Path, PathBuf},
+    sync::Once,
     time::Duration,
 };
 
@@ -17,6 +22,9 @@ const START: Duration = Duration::from_secs(20);
 
 /// The timeout for flushing and unmounting.
 const LEAVE: Duration = Duration::from_secs(90);
+
+/// The test runner kills a test a minute after this time, without unwinding.
+const HUNG: Duration = Duration::from_secs(540);
 
 /// The file system type that statfs(2) reports for FUSE.
 const FUSE_MAGIC: i64 = 0x6573_5546;
@@ -52,6 +60,13 @@ impl Mount {
     /// Starts the daemon, and waits until the mount responds. The daemon clears a dead mount
     /// itself.
     pub fn start(&mut self) {
+        static WATCH: Once = Once::new();
+        WATCH.call_once(|| {
+            std::thread::spawn(|| {
+                wait::last(HUNG);
+                print_waits();
+            });
+        });
         self.daemon.start();
         let point = self.point.clone();
         // statfs fails on a dead mount, and reports another type for the underlying folder.
@@ -125,6 +140,12 @@ impl Drop for Mount {
             }
         }
     }
+}
+
+/// Prints the calls that the mounts wait for, and the causes.
+pub(crate) fn print_waits() {
+    let asked = crate::shell::run(&format!("timeout -s KILL 20 {:?} mounts", binary("dfs")));
+    eprintln!("dfs mounts:\n{}", asked.output);
 }
 
 /// Disconnects and detaches the mount at `point`, if there is one.

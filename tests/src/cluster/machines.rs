@@ -76,6 +76,8 @@ impl Machines {
 impl Drop for Machines {
     fn drop(&mut self) {
         for machine in self.all.iter().filter(|_| std::thread::panicking()) {
+            let waits = shell::run(&machine.wrap("timeout -s KILL 20 dfs mounts"));
+            eprintln!("dfs mounts:\n{}", waits.output);
             let all = fs::read_dir(machine.root.join("var/log/dfs"));
             for log in all.into_iter().flatten().flatten().map(|log| log.path()) {
                 eprintln!("{}:\n{}", log.display(), logs::tail(&log, 12));

@@ -428,6 +428,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
+            crate::mount::print_waits();
             let daemons = self.minions.iter().chain([&self.master]);
             for daemon in daemons {
                 eprintln!("{}:\n{}", daemon.name(), logs::tail(daemon.log(), 12));
