@@ -10,6 +10,7 @@ programs=(
     setfacl:acl mkfs.ext4:e2fsprogs xfs_io:xfsprogs strace:strace ip:iproute2 ss:iproute2 vi:vim-tiny
     nft:nftables curl:curl fscrypt:fscrypt mdb_load:lmdb-utils inotifywait:inotify-tools
     diff:diffutils tar:tar zstd:zstd python3:python3 openssl:openssl btrfs:btrfs-progs
+    /usr/lib/openssh/sftp-server:openssh-sftp-server
 )
 
 has() { command -v "$1" > /dev/null; }

@@ -27,12 +27,18 @@ async fn a_failed_call_hides_no_policy_and_no_part_of_the_status() {
             *result = Err(error);
         }
     };
+    let erase: Spoil = |reply, _| {
+        if let AdminResponse::PollErase(result) = reply {
+            *result = Err(FsError::Invalid("spoiled".to_owned()));
+        }
+    };
     let cluster = Cluster::start().await;
     for (command, spoil) in [
         ("policy show /", exclusions),
         ("policy show /", cold_rules),
         ("policy list", exclusions),
         ("status", space),
+        ("forget /", erase),
     ] {
         let tap: Tap<AdminRequest, AdminResponse> =
             Tap::start(&cluster.address, ServiceKind::Admin).await;
@@ -47,6 +53,28 @@ async fn a_failed_call_hides_no_policy_and_no_part_of_the_status() {
         ended.assert_failure();
         ended.assert_says("spoiled");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_call_makes_no_replica_a_stray() {
+    let cluster = Cluster::start().await;
+    let dfs = cluster.client().await;
+    let file = super::create(&dfs, "file").await;
+    super::write(&file, 0, &[1; 9000]).await;
+    file.fsync().await.unwrap();
+    let tap: Tap<AdminRequest, AdminResponse> =
+        Tap::start(&cluster.address, ServiceKind::Admin).await;
+    tap.on_reply(|reply| {
+        match reply {
+            AdminResponse::BlocksOf(Ok(records)) => records.clear(),
+            AdminResponse::Fleet(result) => *result = Err(FsError::NoSpace("spoiled".to_owned())),
+            _ => {}
+        }
+        true
+    });
+    let line = format!("{:?} check --master {}", binary("dfs"), tap.address);
+    let ended = tokio::task::spawn_blocking(move || shell::run(&line));
+    ended.await.unwrap().assert_says("spoiled");
 }
 
 /// Runs `dfs` through a tap, and returns its output.

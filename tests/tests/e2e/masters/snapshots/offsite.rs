@@ -172,6 +172,8 @@ mod waiting_as_root {
         a.fails("AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b dfs offsite init s3:http://127.0.0.1:9000/bucket --key k --no-timer", "does not answer");
         a.ok(&format!("test ! -e k; test ! -e r; test ! -e etc/dfs/offsite.key; {INIT}; test $(stat -c %a ../key) = 600"));
         a.fails(INIT, "exists");
+        a.ok(r#"printf '#!/bin/bash\n[[ " $* " = *" snapshots "* ]] || exec %s "$@"' $(command -v restic) > bin/restic; chmod +x bin/restic"#);
+        a.fails("PATH=$PWD/bin:$PATH dfs offsite list", "no list of backups");
         a.ok("sed \"s/PASSWORD='/&x/\" ../key > wrong; sed \"s/repository'/typo'/\" ../key > typo");
         a.fails("dfs offsite join wrong --no-timer", "password is wrong");
         a.fails("dfs offsite restore typo new", "no repository");
@@ -182,6 +184,15 @@ mod waiting_as_root {
             "repository already",
         );
         a.ok("test ! -e k");
+    }
+
+    #[test]
+    fn a_backup_returns_over_sftp() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        a.ok(r#"mkdir bin; printf '#!/bin/sh\nexec /usr/lib/openssh/sftp-server' > bin/ssh; chmod +x bin/ssh; PATH=$PWD/bin:$PATH
+            seq 99999 > mnt/dfs/numbers; dfs offsite init sftp:u@vault:$PWD/far --key k --no-timer; dfs offsite run
+            test -s far/config; dfs offsite restore k back; cmp {mnt/dfs,back}/numbers"#);
     }
 
     #[test]

@@ -61,6 +61,19 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_new_disk_relieves_a_full_one() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        add_disk(&a, "small", "64M", "");
+        format(&a, "new", "1G");
+        let add = printed(&a, kind::DISK_FULL, "disk add");
+        a.ok(&format!(
+            "mount new.img new; {add} new/dfs --replace small/dfs"
+        ));
+        until_ended(&a, kind::DISK_FULL);
+    }
+
+    #[test]
     fn a_drain_under_load_names_a_lack_of_space_and_then_empties_its_disk() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         three_lines([&a, &b, &c]);

@@ -40,7 +40,6 @@ fn each_alarm_with_a_command_has_a_test() {
         "VOTERS_SHARE_HOST",
         "SNAPSHOTS_PAUSED",
         "STANDBY_NEWER",
-        "DISK_FULL",
         "CHANGES_SAVED",
     ];
     kinds.retain(|name| !shared.contains(name));
@@ -107,6 +106,7 @@ mod waiting_as_root {
             assert!(remedy.starts_with("\"Before you remove"), "{remedy}");
             assert!(remedy.contains("minion.toml on a, b, c,"), "{remedy}");
         }
+        d.fails("dfs minion remove 1", "--lose-blocks");
         for one in [&a, &b, &c] {
             kill(one, "minion");
             one.ok(&format!(
