@@ -1,5 +1,6 @@
 //! A mount's descriptions: its source in the mount table, a JSON report on a socket, and its health.
 
+use crate::wire::Address;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,20 @@ pub struct MountReport {
     /// The earlier processes of this mount. Absent in releases without a supervisor.
     #[serde(default)]
     pub lineage: Lineage,
+    /// The disk cache, if there is one. Absent before 0.5.0.
+    #[serde(default)]
+    pub disk_cache: Option<DiskCacheReport>,
+}
+
+/// The state of a mount's disk cache.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskCacheReport {
+    /// The folder of this file system's blocks.
+    pub folder: String,
+    /// The size that the cache may reach.
+    pub bytes_max: u64,
+    /// The error for which reads bypass the cache at present.
+    pub failure: Option<String>,
 }
 
 /// The processes that have served a mount.
@@ -82,13 +97,15 @@ pub enum Starter {
     Fstab,
 }
 
-/// The reason for a clean end of a mount.
+/// The reason for which a mount no longer serves its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ending {
     /// Its machine keeps running.
     Unmounted,
     /// Its machine stops.
     Shutdown,
+    /// It still runs, but its subdirectory is removed or moved. Since revision 13, and never stored.
+    Stale,
 }
 
 /// The result of a reload.
@@ -153,6 +170,10 @@ pub fn proving_relay_names(device: &str, protocol: u32) -> String {
     format!("dfs/proving-relay/{protocol}/{device}/")
 }
 
+/// A relay's `find` succeeds for this word if the mount maps ids or squashes the caller. It is no absolute
+/// path, so earlier relays refuse it.
+pub const TRANSLATES_IDS: &str = "translates-ids";
+
 /// Prefix of an encoded source.
 const SOURCE: &str = "dfs@";
 
@@ -183,12 +204,54 @@ pub fn masters_of(source: &str) -> String {
     }
 }
 
+/// The port of a master whose address names none.
+pub const MASTER_PORT: u16 = 7400;
+
+/// Adds the default port to each bare host in a list of masters. A number alone is no host.
+pub fn with_ports(masters: &str) -> String {
+    let complete = |text: &str| {
+        let whole = format!("{}:{MASTER_PORT}", text.trim());
+        match (whole.parse(), text.trim().parse::<u64>()) {
+            (Ok(Address::Tcp(_)), Err(_)) => whole,
+            _ => text.to_owned(),
+        }
+    };
+    Vec::from_iter(masters.split(',').map(complete)).join(",")
+}
+
+/// Splits `MASTERS[:/PATH]`.
+pub fn split_source(source: &str) -> (&str, Option<&str>) {
+    let is_socket = |at: &usize| source[..*at].rsplit([',', ' ']).next() == Some("unix");
+    let mut colons = source.match_indices(":/").map(|(at, _)| at);
+    match colons.find(|at| !is_socket(at)) {
+        Some(at) => (&source[..at], Some(&source[at + 1..])),
+        None => (source, None),
+    }
+}
+
 /// The ioctl on any directory of a mount that makes all its changes durable: `_IO('d', 0xf5)`.
 pub const SYNC_IOCTL: u32 = 0x64f5;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_source_may_have_a_path_and_may_lack_ports() {
+        for (source, masters, path) in [
+            (
+                "a,b:1,[::1]:/x,y:/z",
+                "a:7400,b:1,[::1]:7400",
+                Some("/x,y:/z"),
+            ),
+            ("unix:/s,unix:/t:/home", "unix:/s,unix:/t", Some("/home")),
+            (":/", "", Some("/")),
+            ("7400,unix,a:home,::1", "7400,unix,a:home,::1", None),
+        ] {
+            let (listed, found) = split_source(source);
+            assert_eq!((&*with_ports(listed), found), (masters, path));
+        }
+    }
 
     #[test]
     fn a_source_preserves_addresses_and_cannot_add_an_option() {

@@ -6,6 +6,8 @@ mod overview;
 mod report;
 mod work;
 
-pub use overview::{DirectoryLoad, Load, MinionLoad, MountLoad, Overview};
-pub use report::{ActivityReport, DIRECTORIES_MAX, Reporter, SPAN_MIN, Waiting};
+pub use overview::{DirectoryLoad, Load, MinionLoad, MountLoad, Overview, UserLoad};
+pub use report::{
+    ActivityReport, DIRECTORIES_MAX, Reporter, SPAN_MIN, USERS_MAX, UserWork, Users, Waiting,
+};
 pub use work::{Rates, Work};

@@ -21,6 +21,24 @@ pub struct Overview {
     pub minions: Vec<MinionLoad>,
     /// The busiest directories.
     pub directories: Vec<DirectoryLoad>,
+    /// The busiest users. Only the call `users` sends them.
+    #[serde(skip)]
+    pub users: Vec<UserLoad>,
+}
+
+/// The work of a user on all mounts.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct UserLoad {
+    /// The user's id.
+    pub uid: u32,
+    /// Finished work.
+    pub rates: Rates,
+    /// The mounts that report this user.
+    pub mounts: u64,
+    /// The host with most of the work.
+    pub host: String,
+    /// The id and name of a busy process there.
+    pub process: Option<(u32, String)>,
 }
 
 /// The latest report of a mount or minion.

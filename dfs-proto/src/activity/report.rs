@@ -9,6 +9,9 @@ use std::time::Duration;
 /// The maximum number of directories in a report.
 pub const DIRECTORIES_MAX: usize = 16;
 
+/// The maximum number of users in a report.
+pub const USERS_MAX: usize = 16;
+
 /// The shortest time that a report covers: slightly less than the default heartbeat interval.
 pub const SPAN_MIN: Duration = Duration::from_millis(900);
 
@@ -34,6 +37,26 @@ pub struct ActivityReport {
     pub waiting: Waiting,
     /// The shares of a mount's busiest directories in `work`.
     pub directories: Vec<(InodeId, Work)>,
+}
+
+/// The busiest users of a mount. They have a call of their own.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Users {
+    /// The time that the report covers.
+    pub span: Duration,
+    /// The work in that time.
+    pub busiest: Vec<UserWork>,
+}
+
+/// One user's work on a mount.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UserWork {
+    /// The user's id in the cluster.
+    pub uid: u32,
+    /// The work of all its processes.
+    pub work: Work,
+    /// The id and name of a busy process, unless it has ended or is hidden.
+    pub process: Option<(u32, String)>,
 }
 
 /// Turns a daemon's running totals into reports.

@@ -3,11 +3,11 @@
 
 use super::{
     ClusterEvent, ColdRule, ColdSetting, Condition, DiffPage, DiffRequest, Erased, Erasing, Fleet,
-    Hindrances, LastCopies, Leave, Offsite, OffsiteChange, OffsiteDetails, OffsiteProgress, Status,
-    UsagePart, UsageRequest,
+    Hindrances, Holders, LastCopies, Leave, Offsite, OffsiteChange, OffsiteDetails,
+    OffsiteProgress, Removals, Status, UsagePart, UsageRequest,
 };
 use crate::{
-    activity::Overview,
+    activity::{Overview, UserLoad},
     attr::Attr,
     block::{Capability, Copies, ReplicaState},
     error::FsError,
@@ -43,6 +43,29 @@ pub struct QuotaStatus {
     pub inodes: u64,
     /// Whether existing contents are still being counted, so that actual usage may be higher.
     pub counting: bool,
+}
+
+/// The origin of a directory's limits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum QuotaOrigin {
+    /// Any limits were set without a default. A default applies if there are none.
+    #[default]
+    Own,
+    /// The limits follow the parent's default.
+    Default,
+    /// No default applies, even without limits.
+    Exception,
+}
+
+/// A directory's part in default quotas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct QuotaRule {
+    /// The directory, which may be deleted.
+    pub directory: InodeId,
+    /// The default limits of each subdirectory.
+    pub each: Option<Limits>,
+    /// The origin of its own limits.
+    pub origin: QuotaOrigin,
 }
 
 /// The size of all present files, and the state of the quotas.
@@ -324,6 +347,28 @@ pub trait Admin {
     /// It first tries the disks of the minions and of a lone master, which can take 25 s.
     async fn occupancy() -> Result<Occupancy, FsError>;
 
-    /// The quotas and files with the most old rows. Scans all of them. Since revision 12.
+    /// The quotas and files with the most old rows. Scans all of them. Since revision 13.
     async fn snapshot_causes() -> Result<Vec<CauseSpace>, FsError>;
+
+    /// Sets or removes the quota that each subdirectory gets. Since revision 13.
+    async fn set_default_quota(directory: InodeId, each: Option<Limits>) -> Result<(), FsError>;
+
+    /// A page of the rules of directories after `after`, ordered by inode id. Since revision 13.
+    async fn quota_rules(after: InodeId) -> Result<Vec<QuotaRule>, FsError>;
+
+    /// The holders of an inode. It takes no lock from a silent mount. Since revision 13.
+    async fn holders(inode: InodeId, is_detailed: bool) -> Result<Holders, FsError>;
+
+    /// Like `history_as`, with the removers. Since revision 13.
+    async fn removals(
+        asker: Asker,
+        subject: Subject,
+        after: Option<Name>,
+    ) -> Result<Removals, FsError>;
+
+    /// The user whose removals an undo has taken back, if this leader has planned it. Since revision 13.
+    async fn remover(token: u64) -> Result<Option<u32>, FsError>;
+
+    /// The busiest users of all mounts. Since revision 13.
+    async fn users() -> Result<Vec<UserLoad>, FsError>;
 }

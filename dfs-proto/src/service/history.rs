@@ -157,7 +157,13 @@ pub struct PastEntry {
     pub snapshot: Timestamp,
     /// When the name was removed, in a list of removed names.
     pub removed: Option<Timestamp>,
+    /// The user and program of that removal, if the caller may read the file. Only [`Removals`] sends them.
+    #[serde(skip)]
+    pub remover: Option<(u32, String)>,
 }
+
+/// A page, and the [`PastEntry::remover`] of each entry.
+pub type Removals = (PastEntries, Vec<Option<(u32, String)>>);
 
 /// A page of a directory's removed names, or all versions of one name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -279,6 +285,9 @@ pub struct Listed {
 pub struct UndoNotes {
     /// The program whose removals return.
     pub program: Option<String>,
+    /// Its user. Only the call `remover` sends it.
+    #[serde(skip)]
+    pub remover: Option<u32>,
     /// The names that would return, in a dry run.
     pub returning: Listed,
     /// The names that another file has taken.

@@ -3,7 +3,7 @@
 use super::past::{PastAnswer, PastRequest};
 use crate::session::late::{Late, SetAside};
 use crate::{
-    activity::ActivityReport,
+    activity::{ActivityReport, Users},
     attr::Attr,
     change::{Change, Changed, Logged, Ticket},
     error::FsError,
@@ -202,4 +202,10 @@ pub trait Master {
 
     /// Returns the tags for a disk cache. Needs revision 11.
     async fn epoch_times(session: SessionId) -> Result<Logged<EpochTimes>, FsError>;
+
+    /// Whether this client must check its root's permissions as those of user 65534. Needs revision 13.
+    async fn squashes_root() -> Result<bool, FsError>;
+
+    /// Replaces the busiest users of the session's mount. Needs revision 13.
+    async fn report_users(session: SessionId, users: Users) -> Result<(), FsError>;
 }

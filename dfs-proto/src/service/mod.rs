@@ -9,6 +9,7 @@ mod consensus;
 mod control;
 mod diff;
 mod history;
+mod holders;
 mod identity;
 mod join;
 mod locator;
@@ -26,7 +27,7 @@ mod user;
 pub use admin::{Admin, AdminClient, AdminRequest, AdminResponse};
 pub use admin::{
     INODES_PER_QUESTION_MAX, Occupancy, POLICIES_PER_ANSWER_MAX, PolicyStatus,
-    QUOTAS_PER_ANSWER_MAX, QuotaStatus,
+    QUOTAS_PER_ANSWER_MAX, QuotaOrigin, QuotaRule, QuotaStatus,
 };
 pub use alarm::{Alarm, AlarmLabel};
 pub use check::{
@@ -43,10 +44,11 @@ pub use consensus::{
 pub use control::{Control, ControlClient, ControlRequest, ControlResponse};
 pub use diff::{DiffPage, DiffRequest, DiffSide, Difference, DifferenceKind};
 pub use history::{
-    Asker, Forgotten, Listed, NotARetention, PastEntries, PastEntry, RETAINED_MAX, Retention,
-    Snapshots, Subject, UndoAnswer, UndoNotes, UndoRefusal, UndoReport, UndoRequest, UndoScope,
-    UndoState,
+    Asker, Forgotten, Listed, NotARetention, PastEntries, PastEntry, RETAINED_MAX, Removals,
+    Retention, Snapshots, Subject, UndoAnswer, UndoNotes, UndoRefusal, UndoReport, UndoRequest,
+    UndoScope, UndoState,
 };
+pub use holders::Holders;
 pub use identity::{
     Actor, AuditEntry, IdentityState, IdentityStatus, Protection, Rights, Security,
 };
@@ -72,7 +74,7 @@ pub use past::{
     Erased, Erasing, NAME_CACHED, NAMED_MAX, NamedSnapshot, NamedSnapshots, PINNED_MAX, PastAnswer,
     PastDirectory, PastName, PastQuery, PastRequest,
 };
-pub use space::{DirectorySpace, Eviction, EvictionCause, SnapshotSpace};
+pub use space::{CauseSpace, DirectorySpace, Eviction, EvictionCause, SnapshotSpace};
 pub use status::{MinionStatus, RepairProgress, SessionStatus, Status};
 pub use trust::{AUDIT_ENTRIES_PER_ANSWER_MAX, Invite, Revocation};
 pub use trust::{RENEWAL_POLL, Renewal, RenewalStep, Unrenewed};

@@ -20,7 +20,7 @@ pub struct SnapshotSpace {
 /// The reason for an [`Eviction`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum EvictionCause {
-    /// The minions ran short of space.
+    /// The minions or the masters ran short of space.
     Space,
     /// The old contents below this directory outgrew its quota.
     Quota(InodeId),
@@ -37,7 +37,7 @@ pub struct Eviction {
     pub files: u64,
     /// The size of their old contents.
     pub bytes: u64,
-    /// The file with the most old contents.
+    /// The file with the most old contents, or the quota whose old rows were evicted.
     pub largest: InodeId,
     /// A present or former path of that file; empty if a short search found none.
     pub path: Bytes,
@@ -50,4 +50,15 @@ pub struct DirectorySpace {
     pub path: Bytes,
     /// The size of the old contents.
     pub bytes: u64,
+}
+
+/// The old rows of a quota or a file on each master, without those that never give way.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CauseSpace {
+    /// A present or former path. Empty for the rows of all other files.
+    pub path: Bytes,
+    /// The approximate size of the rows.
+    pub bytes: u64,
+    /// The size beyond which a quota loses some.
+    pub bound: Option<u64>,
 }

@@ -25,6 +25,16 @@ impl User {
     pub const WRITE: u16 = 0o2;
     /// The permission to search a directory.
     pub const SEARCH: u16 = 0o1;
+    /// The user and group that replace a squashed root, as in NFS.
+    pub const NOBODY: u32 = 65_534;
+
+    /// Replaces root's user and group.
+    pub fn squash(&mut self) {
+        let ids = [&mut self.uid, &mut self.gid].into_iter();
+        for id in ids.chain(&mut self.groups).filter(|id| **id == 0) {
+            *id = User::NOBODY;
+        }
+    }
 
     /// Whether the user belongs to a group.
     pub fn is_in(&self, group: u32) -> bool {

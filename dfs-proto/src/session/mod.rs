@@ -54,6 +54,15 @@ pub struct SessionGrant {
     pub now: Timestamp,
 }
 
+impl SessionGrant {
+    /// The terms of the session and of its leases.
+    pub fn timing(&self) -> crate::timing::Timing {
+        let [session, lease] =
+            [self.term_ms, self.lease_ms].map(|ms| std::time::Duration::from_millis(ms.into()));
+        crate::timing::Timing { session, lease }
+    }
+}
+
 /// The reply to `events`, which long-polls for at most a third of the term.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Events {

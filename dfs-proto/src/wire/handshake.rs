@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
-const REVISION: u8 = 12;
+const REVISION: u8 = 13;
 /// The first revision with the services and calls for several masters.
 pub const GROUP_REVISION: u8 = 2;
 /// The first revision with acquisitions.
@@ -59,6 +59,14 @@ pub const LINKS_REVISION: u8 = 12;
 pub const ROOM_REVISION: u8 = 12;
 /// The first revision that reports the size of the files and the full quotas.
 pub const OCCUPANCY_REVISION: u8 = 12;
+/// The first revision in which clients check the permissions of a squashed root.
+pub const SQUASH_REVISION: u8 = 13;
+/// The first revision whose masters take the report of a stale mount.
+pub const SUBDIR_REVISION: u8 = 13;
+/// The first revision with default quotas and the causes of old rows.
+pub const DEFAULTS_REVISION: u8 = 13;
+/// The first revision that names holders, removers and busy users.
+pub const USERS_REVISION: u8 = 13;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;
