@@ -336,7 +336,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             blocks_max,
             rows_max,
         } => collect_garbage(txn, now, *before, (*blocks_max, *rows_max)),
-        Act::Quota { .. } | Act::Policy { .. } => rule(txn, act).map(|()| Outcome::Done),
+        Act::Quota { .. } | Act::QuotaRule(..) | Act::Policy { .. } => rule(txn, act),
         Act::Count { entries_max } => count(txn, *entries_max),
         Act::Punch { blocks } => done(fragmentation::decide(txn, now, blocks)),
         Act::Punched(all) => done(fragmentation::carried_out(txn, now, all)),
@@ -367,6 +367,9 @@ fn bound(txn: &mut Txn<'_>) -> Result<Outcome, FsError> {
 }
 
 fn raise_level(txn: &mut Txn<'_>, level: Level) -> Result<Outcome, FsError> {
+    if !level::has(txn, Level::FULL_SQUASH)? {
+        identity::retain_rights(txn)?;
+    }
     let before = txn.row::<Level>(())?.unwrap_or(level);
     txn.put((), &before.max(level));
     bound(txn)
@@ -393,18 +396,17 @@ fn count(txn: &mut Txn<'_>, entries_max: u32) -> Result<Outcome, FsError> {
 }
 
 /// Sets or removes a directory's quota or policy.
-fn rule(txn: &mut Txn<'_>, act: &Act) -> Result<(), FsError> {
+fn rule(txn: &mut Txn<'_>, act: &Act) -> Result<Outcome, FsError> {
     match act {
-        Act::Quota { directory, limits } => match limits {
-            Some(limits) => quota::set::set(txn, *directory, *limits),
-            None => quota::set::remove(txn, *directory),
-        },
+        Act::Quota { directory, limits } => quota::defaults::set_own(txn, *directory, *limits),
+        Act::QuotaRule(directory, change) => quota::defaults::change(txn, *directory, *change),
         Act::Policy { directory, copies } => match copies {
             Some(copies) => policy::set::set(txn, *directory, *copies),
             None => policy::set::remove(txn, *directory),
         },
         _ => unreachable!("the caller sends only quotas and policies"),
     }
+    .map(|()| Outcome::Done)
 }
 
 fn each<T>(all: &[T], act: impl FnMut(&T) -> Result<(), FsError>) -> Result<Outcome, FsError> {

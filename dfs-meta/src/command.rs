@@ -11,6 +11,7 @@ pub use crate::{
     history::{HistoryChange, turns::JobStep},
     identity::TrustChange,
     machines::MachinesChange,
+    quota::defaults::QuotaRuleChange,
     tables::level::Level,
     tables::rows::{PositionRow as Position, UseId, Wants},
 };
@@ -252,6 +253,8 @@ pub enum Act {
     Job(u64, JobStep),
     /// Enables the rules of a format level from 10 on, and implies `Bound`. Returns `Done`.
     Level(Level),
+    /// Changes a directory's part in default quotas. Needs format level 11. Returns `Done`.
+    QuotaRule(InodeId, QuotaRuleChange),
 }
 
 /// A step on the way of late changes.
@@ -398,6 +401,7 @@ impl Command {
             | Act::Level(_)
             | Act::CollectGarbage { .. }
             | Act::Quota { .. }
+            | Act::QuotaRule(..)
             | Act::Policy { .. }
             | Act::Trust(..)
             | Act::Machines(_)

@@ -53,16 +53,12 @@ pub fn operate(
             value,
             mode,
             kill_set_group,
-        } => match AclKind::of(name) {
+        } => xattr::charged(txn, *inode, |txn| match AclKind::of(name) {
             Some(kind) => acl::set(txn, now, *inode, kind, value, *kill_set_group),
             None => xattr::set(txn, now, *inode, name, value, *mode),
-        }
+        })
         .map(Changed::Attr),
-        Change::RemoveXattr { inode, name } => match AclKind::of(name) {
-            Some(kind) => acl::remove(txn, now, *inode, kind),
-            None => xattr::remove(txn, now, *inode, name),
-        }
-        .map(Changed::Attr),
+        Change::RemoveXattr { inode, name } => remove_xattr(txn, now, *inode, name),
         Change::Open {
             inode,
             truncate,
@@ -302,6 +298,19 @@ fn granted_inode(grant: &Grant) -> Result<InodeId, FsError> {
 
 fn no_grant(what: &str) -> FsError {
     FsError::Invalid(format!("the leader granted no {what}"))
+}
+
+fn remove_xattr(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    inode: InodeId,
+    name: &[u8],
+) -> Result<Changed, FsError> {
+    xattr::charged(txn, inode, |txn| match AclKind::of(name) {
+        Some(kind) => acl::remove(txn, now, inode, kind),
+        None => xattr::remove(txn, now, inode, name),
+    })
+    .map(Changed::Attr)
 }
 
 /// Whether quota limits apply to a commit.

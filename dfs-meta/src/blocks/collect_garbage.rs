@@ -118,6 +118,7 @@ pub fn drop_inode(
         quota::count::forget_quota(txn, inode)?;
         policy::set::forget(txn, inode)?;
     }
+    quota::account::set_charge(txn, (inode, row.quota), 0, quota::account::Growth::Counted)?;
     quota::dropped(txn, row.quota.take(), stored)?;
     let waits = row.xattrs > extents::AT_ONCE_MAX && txn.is_bounded()?
         || row.extents.max(row.xattrs) > 1 && txn.is_spent()?;
@@ -140,11 +141,14 @@ pub fn drop_inode(
         if !trimming {
             txn.insert(inode, &TrimRow);
         }
-        return Ok(());
+        return Ok(txn.expire_quota_rule(inode)?);
     }
     let everything = FileRange::of(0, u64::MAX);
     let removed = extents::remove(txn, inode, &mut row, everything)?;
     txn.delete::<InodeRow>(inode);
+    if row.is_directory() {
+        txn.expire_quota_rule(inode)?;
+    }
     note_unused(txn, now, extents::blocks_of(&removed))?;
     Ok(())
 }

@@ -6,18 +6,19 @@ use super::{
 };
 use crate::{
     policy,
-    quota::account,
+    quota::{account, defaults},
     tables::{
         damage::Damage,
         key::{Key, all},
         rows::{
-            Counted, InodeRow, OpenRow, PolicyRow, QuotaRow, SessionRow, TotalsRow, UncountedRow,
+            Counted, InodeRow, ListingRow, OpenRow, PolicyRow, QuotaRow, QuotaRuleRow, SessionRow,
+            TotalsRow, UncountedRow,
         },
         txn::Rows,
     },
 };
-use dfs_proto::id::InodeId;
-use std::collections::BTreeMap;
+use dfs_proto::{attr::FileKind, id::InodeId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Sums collected during the pass. Handles and quotas are few enough to fit in memory.
 #[derive(Default)]
@@ -78,6 +79,7 @@ impl Seen {
             let sum = self.quotas.entry(quota).or_default();
             sum.inodes += 1;
             sum.bytes = sum.bytes.saturating_add(row.stored);
+            sum.bytes = sum.bytes.saturating_add(account::charge(read, inode)?);
             sum.uncounted += u64::from(self.is_counting && read.has::<UncountedRow>(inode)?);
         }
         Ok(())
@@ -107,7 +109,38 @@ pub(super) fn check<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), 
         pass.faults.add(what, Some(fix));
     }
     quotas(pass, seen)?;
+    if seen.all_counted() {
+        default_quotas(pass)?;
+    }
     policies(pass)
+}
+
+/// Checks that exactly the subdirectories without an exception have their parent's default quota.
+fn default_quotas<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
+    let mut concerned = BTreeSet::new();
+    pass.each(all::quota_rules(), |_, key, _: QuotaRuleRow| {
+        if let Key::QuotaRule(directory) = key {
+            concerned.insert(directory);
+        }
+        Ok(())
+    })?;
+    for parent in concerned.clone() {
+        if defaults::of(pass.read, parent)?.is_some() {
+            pass.each(all::listing(parent), |_, _, row: ListingRow| {
+                concerned.extend((row.kind == FileKind::Directory).then_some(row.inode));
+                Ok(())
+            })?;
+        }
+    }
+    for directory in concerned {
+        if let Some(row) = pass.read.row::<InodeRow>(directory)? {
+            let holds = defaults::due(pass.read, directory, &row)?.is_none();
+            pass.ruled(holds, directory, || {
+                format!("the quota of directory {directory} differs from its parent's default")
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Checks that each directory with a policy is under that policy.

@@ -6,7 +6,7 @@
 use super::{audit_log, query};
 use crate::machines::{self, MachinesChange};
 use crate::tables::{
-    rows::{AuditRow, IdentityRow, RenewalRow, SecurityRow},
+    rows::{AuditRow, IdentityRow, LenientRow, RenewalRow, SecurityRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{
@@ -237,7 +237,21 @@ fn set_rights(txn: &mut Txn<'_>, id: IdentityId, rights: Rights) -> Result<Strin
         )));
     }
     txn.put(id, &IdentityRow { rights, ..row });
+    if let Some(mut lenient) = txn.row::<LenientRow>(())? {
+        lenient.0.retain(|one| *one != id);
+        txn.put((), &lenient);
+    }
     Ok(format!("{name}: {rights}"))
+}
+
+/// Exempts the present clients from the full root squash, so that an upgrade breaks no job of root.
+pub fn retain_rights(txn: &mut Txn<'_>) -> Result<(), FsError> {
+    let mut all = query::all(txn)?;
+    all.retain(|(_, row)| row.rights.squash && row.state != IdentityState::Revoked);
+    if !all.is_empty() {
+        txn.put((), &LenientRow(all.iter().map(|(id, _)| *id).collect()));
+    }
+    Ok(())
 }
 
 fn set_state(

@@ -4,5 +4,5 @@ pub mod audit_log;
 mod change;
 mod query;
 
-pub use change::{Newcomer, TrustChange, apply};
-pub use query::{all, violations};
+pub use change::{Newcomer, TrustChange, apply, retain_rights};
+pub use query::{all, is_lenient, violations};

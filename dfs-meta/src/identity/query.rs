@@ -4,7 +4,8 @@ use super::audit_log;
 use crate::tables::{
     damage::Damage,
     key::{self, Key},
-    rows::{IdentityRow, SecurityRow},
+    level::{self, Level},
+    rows::{IdentityRow, LenientRow, SecurityRow},
     txn::Rows,
 };
 use dfs_proto::service::Rights;
@@ -20,6 +21,13 @@ pub fn all(read: &impl Rows) -> Result<Vec<(IdentityId, IdentityRow)>, Damage> {
             _ => unreachable!("the range is of identities"),
         },
     )
+}
+
+/// Whether a squashed client's root retains its access to the files of other users.
+pub fn is_lenient(read: &impl Rows, identity: IdentityId) -> Result<bool, Damage> {
+    let listed = read.row::<LenientRow>(())?;
+    Ok(!level::has(read, Level::FULL_SQUASH)?
+        || listed.is_some_and(|row| row.0.contains(&identity)))
 }
 
 /// Describes each violated invariant.

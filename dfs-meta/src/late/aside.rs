@@ -159,6 +159,9 @@ impl Maker<'_, '_> {
             caller,
             deferring: true,
         };
+        if parent == self.late.home {
+            crate::quota::defaults::exempt(self.txn, parent, inode)?;
+        }
         make::make(self.txn, self.now, request, name)?;
         if !matches!(what, Make::Symlink(_)) {
             // A default access list must not lock the writer out.

@@ -2,7 +2,7 @@
 
 use crate::{
     blocks::{inline, space},
-    namespace::{acl, directory, open},
+    namespace::{acl, directory, open, xattr},
     quota::{self, account::Growth},
     tables::{
         rows::{InodeRow, OpenRow},
@@ -145,6 +145,8 @@ fn insert(
         Growth::Limited
     };
     quota::made(txn, row.quota, row.stored, growth)?;
+    xattr::charge_new(txn, inode, &row, growth)?;
+    quota::defaults::follow_now(txn, inode, &mut row)?;
     txn.insert(inode, &row);
     space::count(txn, |totals| {
         totals.inodes += 1;

@@ -6,7 +6,7 @@ use crate::{
     policy::inherit::inherit,
     quota::{
         account::{Growth, Shift},
-        border,
+        border, defaults,
     },
     tables::{
         ancestors::ancestors,
@@ -296,6 +296,7 @@ fn follow(
 ) -> Result<(), FsError> {
     let (inode, row) = (moved.dirent.inode, &mut moved.row);
     border::moved(txn, shift, (inode, row), from, (to, above.quota))?;
+    defaults::follow(txn, shift, (inode, row))?;
     Ok(inherit(txn, shift, (inode, row), above)?)
 }
 

@@ -2,9 +2,11 @@
 
 use crate::{
     namespace::directory,
+    quota::account::{self, Growth},
     tables::{
         damage::Damage,
         key::{Key, all},
+        level::{self, Level},
         rows::{InodeRow, XattrRow},
         txn::{Rows, Txn},
     },
@@ -23,6 +25,60 @@ const NAME_BYTES_MAX: u32 = 255;
 
 /// The longest list of names that listxattr(2) can give, in bytes (XATTR_LIST_MAX).
 const LIST_BYTES_MAX: usize = 65536;
+
+/// The size up to which an inode's names and values may grow together: sixteen of the largest values.
+const TOTAL_BYTES_MAX: u64 = 1 << 20;
+
+/// The bytes of an inode's attributes that no quota counts. Usual labels and ACLs thus fit a full quota.
+pub const FREE_BYTES: u64 = 256;
+
+/// The size of all names and values of an inode.
+pub fn total_bytes(read: &impl Rows, inode: InodeId) -> Result<u64, Damage> {
+    let range = all::xattrs(inode).prefix();
+    let sizes = read.page(range, usize::MAX, |key, row: XattrRow| match key {
+        Key::Xattr { name, .. } => (name.len() + row.0.len()) as u64,
+        _ => unreachable!("the range is of attributes"),
+    })?;
+    Ok(sizes.iter().sum())
+}
+
+/// Makes a `change` of an inode's attributes, and counts it in the quota. Only growth can fail, so
+/// attributes from before format level 11 stay usable. They count from their first growth.
+pub fn charged(
+    txn: &mut Txn<'_>,
+    inode: InodeId,
+    change: impl FnOnce(&mut Txn<'_>) -> Result<Attr, FsError>,
+) -> Result<Attr, FsError> {
+    if !level::has(txn, Level::QUOTA_RULES)? {
+        return change(txn);
+    }
+    let before = total_bytes(txn, inode)?;
+    let attr = change(txn)?;
+    let after = total_bytes(txn, inode)?;
+    let mut bytes = after.saturating_sub(FREE_BYTES);
+    if after <= before {
+        bytes = bytes.min(account::charge(txn, inode)?);
+    } else if after > TOTAL_BYTES_MAX {
+        let why = "an inode's attributes are limited to 1 MiB in total";
+        return Err(FsError::NoSpace(why.to_owned()));
+    }
+    let quota = directory::inode(txn, inode)?.quota;
+    account::set_charge(txn, (inode, quota), bytes, Growth::Limited).map(|()| attr)
+}
+
+/// Counts the inherited or restored attributes of a new inode in its quota.
+pub fn charge_new(
+    txn: &mut Txn<'_>,
+    inode: InodeId,
+    row: &InodeRow,
+    growth: Growth,
+) -> Result<(), FsError> {
+    if row.xattrs == 0 || !level::has(txn, Level::QUOTA_RULES)? {
+        return Ok(());
+    }
+    let bytes = total_bytes(txn, inode)?.saturating_sub(FREE_BYTES);
+    account::set_charge(txn, (inode, row.quota), bytes, growth)
+}
 
 /// Sets an attribute.
 pub fn set(

@@ -4,7 +4,7 @@ use super::inherit;
 use crate::{
     quota::{
         account::{self, Growth, Shift},
-        count,
+        count, defaults,
     },
     tables::{
         rows::{InodeRow, PolicyRow, QuotaRow},
@@ -68,6 +68,7 @@ pub fn settle(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     if let Some(own) = own {
         count::put_below(txn, &mut shift, directory, own, above.0)?;
     }
+    defaults::follow(txn, &mut shift, (directory, &mut row))?;
     let policy = txn.row::<PolicyRow>(directory)?;
     let policy = policy.map_or(above.1, |own| Some(own.copies));
     inherit::put_under(txn, &mut shift, (directory, &mut row), policy)?;

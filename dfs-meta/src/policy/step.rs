@@ -7,7 +7,7 @@ use super::{
 use crate::{
     quota::{
         account::{self, Growth, Shift},
-        count,
+        count, defaults,
     },
     tables::{
         key::{Key, KeyRange, all},
@@ -111,6 +111,7 @@ fn follow(
     } else if row.quota != above.quota {
         count::recount(txn, shift, (inode, &mut row), above.quota)?;
     }
+    defaults::follow(txn, shift, (inode, &mut row))?;
     if policy || row.is_directory() || row.links == 1 {
         inherit(txn, shift, (inode, &mut row), above)?;
     } else {

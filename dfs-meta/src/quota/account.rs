@@ -4,7 +4,7 @@
 
 use crate::tables::{
     damage::Damage,
-    rows::{Counted, QuotaRow},
+    rows::{ChargeRow, Counted, QuotaRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{error::FsError, id::InodeId};
@@ -206,6 +206,27 @@ pub fn resized(
         false => shift.take(txn, quota, bytes(from - to))?,
     }
     shift.book(txn, growth)
+}
+
+/// The bytes that an inode's extended attributes add to its quota.
+pub fn charge(read: &impl Rows, inode: InodeId) -> Result<u64, Damage> {
+    Ok(read.row::<ChargeRow>(inode)?.map_or(0, |row| row.0))
+}
+
+/// Replaces the [`charge`] of an inode that counts in `quota`.
+pub fn set_charge(
+    txn: &mut Txn<'_>,
+    (inode, quota): (InodeId, Option<InodeId>),
+    bytes: u64,
+    growth: Growth,
+) -> Result<(), FsError> {
+    let before = charge(txn, inode)?;
+    match bytes {
+        _ if bytes == before => {}
+        0 => txn.delete::<ChargeRow>(inode),
+        _ => txn.put(inode, &ChargeRow(bytes)),
+    }
+    resized(txn, quota, before, bytes, growth)
 }
 
 /// Releases a deleted inode's usage from `quota`.

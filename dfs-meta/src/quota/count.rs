@@ -3,7 +3,8 @@
 use super::account::{self, Growth, Shift};
 use crate::tables::{
     damage::Damage,
-    rows::{Counted, InodeRow, QuotaRow, UncountedRow},
+    level::{self, Level},
+    rows::{Counted, InodeRow, QuotaRow, QuotaRuleRow, UncountedRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{error::FsError, id::InodeId};
@@ -23,7 +24,7 @@ pub fn recount(
     (inode, row): (InodeId, &mut InodeRow),
     quota: Option<InodeId>,
 ) -> Result<(), Damage> {
-    let mut what = account::one(row.stored);
+    let mut what = account::one(row.stored.saturating_add(account::charge(txn, inode)?));
     if txn.has::<UncountedRow>(inode)? {
         what.uncounted = 1;
     }
@@ -94,9 +95,14 @@ pub fn forget(txn: &mut Txn<'_>, inode: InodeId, quota: Option<InodeId>) -> Resu
     Ok(())
 }
 
-/// Marks the quota of a deleted directory as removed.
+/// Marks the quota of a deleted directory as removed, and saves its limits for an undo.
 pub fn forget_quota(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     if let Some(mut row) = txn.row::<QuotaRow>(directory)? {
+        if !row.removed && level::has(txn, Level::QUOTA_RULES)? {
+            let mut rule = txn.row::<QuotaRuleRow>(directory)?.unwrap_or_default();
+            rule.former = Some(row.limits);
+            txn.put(directory, &rule);
+        }
         row.removed = true;
         row.limits = dfs_proto::view::Limits::default();
         txn.put(directory, &row);

@@ -18,6 +18,7 @@
 pub mod account;
 pub mod border;
 pub mod count;
+pub mod defaults;
 pub mod oracle;
 pub mod query;
 pub mod set;

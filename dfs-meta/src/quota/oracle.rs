@@ -80,6 +80,7 @@ fn sums(
             let sum = sums.entry(quota).or_default();
             sum.inodes += 1;
             sum.bytes = sum.bytes.saturating_add(row.stored);
+            sum.bytes = sum.bytes.saturating_add(account::charge(read, *id)?);
             sum.uncounted += u64::from(uncounted.contains_key(id));
         }
     }

@@ -5,6 +5,7 @@ use super::{
     count,
 };
 use crate::tables::{
+    damage::Damage,
     rows::{InodeRow, QuotaRow},
     txn::{Rows, Txn},
 };
@@ -51,20 +52,11 @@ pub fn set(txn: &mut Txn<'_>, directory: InodeId, limits: Limits) -> Result<(), 
     }
     check_depth(txn, row.quota)?;
     let mut shift = Shift::default();
-    let mut quota = known.unwrap_or(QuotaRow {
-        above: row.quota,
-        ..QuotaRow::default()
-    });
-    quota.limits = limits;
-    quota.removed = false;
-    txn.put(directory, &quota);
-    // A previously removed quota may still have usage.
-    if !count::put_below(txn, &mut shift, directory, quota, row.quota)? {
+    if !attach(txn, &mut shift, (directory, &mut row), limits)? {
         return Err(FsError::Unavailable(
             "this directory's previous quota is still being removed; retry later".to_owned(),
         ));
     }
-    count::recount(txn, &mut shift, (directory, &mut row), Some(directory))?;
     txn.put(directory, &row);
     shift.book(txn, Growth::Counted)
 }
@@ -73,16 +65,49 @@ pub fn set(txn: &mut Txn<'_>, directory: InodeId, limits: Limits) -> Result<(), 
 pub fn remove(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     let quota = txn.row::<QuotaRow>(directory)?;
     let row = txn.row::<InodeRow>(directory)?;
-    let (Some(mut quota), Some(mut row)) = (quota.filter(|quota| !quota.removed), row) else {
+    let (Some(quota), Some(mut row)) = (quota.filter(|quota| !quota.removed), row) else {
         return Err(FsError::Invalid(
             "it has no quota of its own; `dfs quota list` shows which directories have".to_owned(),
         ));
     };
-    quota.removed = true;
-    quota.limits = Limits::default();
-    txn.put(directory, &quota);
     let mut shift = Shift::default();
-    count::recount(txn, &mut shift, (directory, &mut row), quota.above)?;
+    detach(txn, &mut shift, (directory, &mut row), quota)?;
     txn.put(directory, &row);
     shift.book(txn, Growth::Counted)
+}
+
+/// Gives a quota to a directory without one. The caller writes its row and books the shift.
+///
+/// Returns `false` and changes nothing while the directory still counts below its own previous quota.
+pub(super) fn attach(
+    txn: &mut Txn<'_>,
+    shift: &mut Shift,
+    (directory, row): (InodeId, &mut InodeRow),
+    limits: Limits,
+) -> Result<bool, Damage> {
+    let above = row.quota;
+    let mut quota = txn.row::<QuotaRow>(directory)?.unwrap_or(QuotaRow {
+        above,
+        ..QuotaRow::default()
+    });
+    (quota.limits, quota.removed) = (limits, false);
+    // A previously removed quota may still have usage.
+    if !count::put_below(txn, shift, directory, quota, above)? {
+        return Ok(false);
+    }
+    txn.put(directory, &QuotaRow { above, ..quota });
+    count::recount(txn, shift, (directory, row), Some(directory))?;
+    Ok(true)
+}
+
+/// The reverse of [`attach`].
+pub(super) fn detach(
+    txn: &mut Txn<'_>,
+    shift: &mut Shift,
+    (directory, row): (InodeId, &mut InodeRow),
+    mut quota: QuotaRow,
+) -> Result<(), Damage> {
+    (quota.limits, quota.removed) = (Limits::default(), true);
+    txn.put(directory, &quota);
+    count::recount(txn, shift, (directory, row), quota.above)
 }

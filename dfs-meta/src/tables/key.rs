@@ -150,6 +150,10 @@ pub enum Key<'a> {
     Trim(InodeId),
     /// `Q directory`: the quota of a directory.
     Quota(InodeId),
+    /// `q directory`: a directory's default quota, and the origin of its own.
+    QuotaRule(InodeId),
+    /// `w inode`: the bytes that an inode's extended attributes add to its quota.
+    Charge(InodeId),
     /// `Z inode`: an inode whose entries or blocks await quota or policy propagation.
     Uncounted(InodeId),
     /// `P directory`: the policy of a directory.
@@ -386,6 +390,8 @@ impl Key<'_> {
             Key::Minion(minion) => of(b'M').u32(minion.0),
             Key::Trim(inode) => of(b'T').u64(inode.0),
             Key::Quota(directory) => of(b'Q').u64(directory.0),
+            Key::QuotaRule(directory) => of(b'q').u64(directory.0),
+            Key::Charge(inode) => of(b'w').u64(inode.0),
             Key::Uncounted(inode) => of(b'Z').u64(inode.0),
             Key::Policy(directory) => of(b'P').u64(directory.0),
             Key::Ample(block) => of(b'J').u64(block.0),
@@ -453,6 +459,8 @@ impl Key<'_> {
             b'M' => parts.u32().map(|minion| Key::Minion(MinionId(minion))),
             b'T' => parts.u64().map(|inode| Key::Trim(InodeId(inode))),
             b'Q' => parts.u64().map(|inode| Key::Quota(InodeId(inode))),
+            b'q' => parts.u64().map(|inode| Key::QuotaRule(InodeId(inode))),
+            b'w' => parts.u64().map(|inode| Key::Charge(InodeId(inode))),
             b'Z' => parts.u64().map(|inode| Key::Uncounted(InodeId(inode))),
             b'P' => parts.u64().map(|inode| Key::Policy(InodeId(inode))),
             b'J' => parts.u64().map(|block| Key::Ample(BlockId(block))),

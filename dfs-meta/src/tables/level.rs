@@ -20,8 +20,14 @@ impl Level {
     pub const MANY_LOCKS: Level = Level(10);
     /// A wrong clock neither freezes times nor expires snapshots.
     pub const WRONG_CLOCKS: Level = Level(10);
+    /// Old rows are evicted by their cause.
+    pub const SHEDDING: Level = Level(11);
+    /// Quotas have defaults, count extended attributes, and return with an undo.
+    pub const QUOTA_RULES: Level = Level(11);
+    /// A squashed root has only the permissions of user 65534.
+    pub const FULL_SQUASH: Level = Level(11);
     /// The level of this build.
-    pub const LATEST: Level = Level(10);
+    pub const LATEST: Level = Level(11);
 }
 
 row!(Level, "format level", (): () => Key::Counter(Counter::Level));

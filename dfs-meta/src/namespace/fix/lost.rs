@@ -115,6 +115,7 @@ fn make(
         ..InodeRow::new(FileKind::Directory, 0o700, (root.uid, root.gid), now)
     };
     txn.insert(made, &row);
+    crate::quota::defaults::exempt(txn, InodeId::ROOT, made)?;
     space::count(txn, |totals| totals.inodes += 1)?;
     let mut shift = Shift::default();
     shift.add(txn, row.quota, account::one(0))?;

@@ -139,6 +139,10 @@ pub fn trims() -> KeyBytes {
 pub fn quotas() -> KeyBytes {
     KeyBytes::of(b'Q')
 }
+/// The quota rules of all directories.
+pub fn quota_rules() -> KeyBytes {
+    KeyBytes::of(b'q')
+}
 /// All inodes that await quota or policy propagation.
 pub fn uncounted() -> KeyBytes {
     KeyBytes::of(b'Z')

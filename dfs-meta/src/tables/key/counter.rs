@@ -63,6 +63,8 @@ pub enum Counter {
     EpochTimes,
     /// `C L`: the logged format level.
     Level,
+    /// `C R`: the clients that retain the earlier root squash.
+    Lenient,
 }
 
 impl Counter {
@@ -98,6 +100,7 @@ impl Counter {
             Counter::Offsite => b'O',
             Counter::EpochTimes => b'E',
             Counter::Level => b'L',
+            Counter::Lenient => b'R',
         }
     }
 
@@ -133,6 +136,7 @@ impl Counter {
             b'O' => Counter::Offsite,
             b'E' => Counter::EpochTimes,
             b'L' => Counter::Level,
+            b'R' => Counter::Lenient,
             _ => return None,
         })
     }

@@ -96,7 +96,7 @@ pub struct InodeRow {
     pub acls: Acls,
     /// Counts the changes of content.
     pub data_version: u64,
-    /// Counts the truncations.
+    /// Counts the truncations. For a directory, see [`InodeRow::is_thinned`].
     pub truncations: u32,
     /// A directory's parent; 0 for other inodes.
     pub parent: InodeId,
@@ -194,6 +194,11 @@ impl InodeRow {
                 policy: other.policy,
                 ..self.clone()
             }
+    }
+
+    /// Whether this is an old state of a directory that has lost entries or attributes to an eviction.
+    pub fn is_thinned(&self) -> bool {
+        self.is_directory() && self.truncations > 0
     }
 
     /// Whether this is a file that leaves no old versions.

@@ -43,10 +43,10 @@ pub use machines::{
     Absence, EventRow, Fact, FactsRow, MachinesRow, MountRecord, StoredToken, UpkeepRow,
 };
 pub use minion::MinionRow;
-pub use quota::{Counted, PolicyRow, QuotaRow, UncountedRow};
+pub use quota::{ChargeRow, Counted, PolicyRow, QuotaRow, QuotaRuleRow, UncountedRow};
 pub use reply::{ProgressRow, Remembered, ReplyRow};
 pub use session::{AbandonedRow, OpenRow, SessionRow};
-pub use trust::{AuditRow, IdentityRow, RenewalRow, SecurityRow};
+pub use trust::{AuditRow, IdentityRow, LenientRow, RenewalRow, SecurityRow};
 pub use xattr::XattrRow;
 
 /// Golden tests, which pin each row version's on-disk bytes.

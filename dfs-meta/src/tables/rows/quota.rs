@@ -7,6 +7,7 @@ use crate::tables::{
 use dfs_proto::{
     block::Copies,
     id::InodeId,
+    service::QuotaOrigin,
     view::{Cookie, Limits},
 };
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,27 @@ pub struct QuotaRow {
 }
 
 row!(QuotaRow, "quota", directory: InodeId => Key::Quota(directory));
+
+/// A directory's part in default quotas. The row lasts while a snapshot has the directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct QuotaRuleRow {
+    /// The default limits of each subdirectory.
+    pub each: Option<Limits>,
+    /// The origin of the directory's own limits.
+    pub origin: QuotaOrigin,
+    /// Whether the quota may mark the subtree of a client, and must therefore outlast a default.
+    pub is_mark: bool,
+    /// The last limits of a deleted directory.
+    pub former: Option<Limits>,
+}
+
+row!(QuotaRuleRow, "quota rule", directory: InodeId => Key::QuotaRule(directory));
+
+/// The bytes that an inode's extended attributes add to its quota.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ChargeRow(pub u64);
+
+row!(ChargeRow, "charge", inode: InodeId => Key::Charge(inode));
 
 /// The policy of a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -106,6 +128,19 @@ mod tests {
             "5a0000000000000005",
             "02ac0201",
         );
+        let rule = QuotaRuleRow {
+            each: Some(row.limits),
+            origin: QuotaOrigin::Exception,
+            is_mark: true,
+            former: None,
+        };
+        golden::check(
+            InodeId(5),
+            &rule,
+            "710000000000000005",
+            "010101ac0200020100",
+        );
+        golden::check(InodeId(5), &ChargeRow(300), "770000000000000005", "01ac02");
         // A version 1 row.
         let upgraded = row::decode(b"Z", &[1, 0xac, 2]);
         let after = 300;

@@ -11,8 +11,8 @@ use crate::tables::{
     key::{Class, EndingId, Key, KeyRange},
     row::{self, Row},
     rows::{
-        BoundedRow, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, LinkRow, Moment,
-        TrashRow, UseRow,
+        BoundedRow, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, InodeRow, LinkRow,
+        Moment, QuotaRuleRow, TrashRow, UseRow,
     },
     txn::{
         merge,
@@ -240,7 +240,21 @@ impl<'v> Txn<'v> {
             }
         }
         self.apply(Key::Version { of, until }, Slot::Gone);
+        if let Key::Inode(inode) = key {
+            self.expire_quota_rule(inode)?;
+        }
         Ok(extent)
+    }
+
+    /// Deletes the quota rule of a directory that neither the present nor a snapshot has.
+    pub fn expire_quota_rule(&mut self, inode: InodeId) -> Result<(), Damage> {
+        if self.has::<QuotaRuleRow>(inode)?
+            && self.row::<InodeRow>(inode)?.is_none_or(|row| row.is_gone())
+            && !self.any(Key::Inode(inode).bytes().own_versions().prefix())?
+        {
+            self.delete::<QuotaRuleRow>(inode);
+        }
+        Ok(())
     }
 
     /// Replaces the state of the index.

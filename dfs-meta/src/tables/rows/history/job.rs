@@ -2,6 +2,7 @@
 
 use crate::tables::key::{Counter, Key};
 use dfs_proto::{
+    change::Remover,
     id::InodeId,
     service::{Asker, UndoNotes, UndoRequest},
     time::Timestamp,
@@ -53,6 +54,22 @@ pub struct Job {
     pub aim: Aim,
     /// The program that has removed them.
     pub program: Option<String>,
+    /// Its user, for display. The tables omit it.
+    #[serde(skip)]
+    pub remover: Option<u32>,
+}
+
+impl Job {
+    /// Joins a request with its aim, and with the command that it takes back.
+    pub fn new(asker: Asker, request: UndoRequest, (aim, by): (Aim, Option<Remover>)) -> Job {
+        Job {
+            asker,
+            request,
+            aim,
+            remover: by.as_ref().map(|by| by.uid),
+            program: by.map(|by| by.program),
+        }
+    }
 }
 
 /// The companion of the undo row.

@@ -72,6 +72,12 @@ pub struct RenewalRow {
 
 super::counter::counter!(RenewalRow, Renewal, "renewal");
 
+/// The clients whose rights predate format level 11. Their root squash protects only root's files.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LenientRow(pub Vec<IdentityId>);
+
+super::counter::counter!(LenientRow, Lenient, "lenient clients");
+
 #[cfg(test)]
 mod tests {
     use super::*;
