@@ -71,11 +71,15 @@ pub fn removed(
             && let Some(old) = one.row(read)?
             && sight.lists(read, one.snapshot.number, parent)?
         {
+            let (snapshot, entry) = (one.snapshot.number, (parent, &name));
+            let is_open = sight.reads(read, snapshot, entry, (one.inode, &old), None)?;
+            let remover = one.remover().filter(|_| is_open);
             entries.push(PastEntry {
                 name: name.clone(),
                 attr: old.attr(one.inode),
                 snapshot: one.snapshot.time,
                 removed: Some(one.time),
+                remover: remover.map(|by| (by.uid, by.program.clone())),
             });
         }
         after = Some(name);
@@ -121,6 +125,7 @@ pub fn states(
                 attr: row.attr(inode),
                 snapshot: one.time,
                 removed: None,
+                remover: None,
             });
         }
     }

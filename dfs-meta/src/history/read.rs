@@ -168,7 +168,10 @@ impl<R: Rows> Reading<'_, R> {
             if !self.allows(&found, User::SEARCH)? {
                 return Err(denied());
             }
-            found = self.child(&found, name)?;
+            found = match self.child(&found, name) {
+                Err(FsError::NotFound) if found.row.is_thinned() => return Err(missing()),
+                child => child?,
+            };
         }
         Ok(found)
     }

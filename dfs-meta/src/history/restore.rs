@@ -6,7 +6,7 @@ use crate::{
         extents::{self, Map},
         inline, space,
     },
-    namespace::{directory, unlink},
+    namespace::{directory, unlink, xattr},
     policy::blocks::want,
     quota::{self, account::Growth},
     tables::{
@@ -314,6 +314,10 @@ fn copy(
         crate::blocks::truncate::drop_privileges(txn, one.inode, &mut row, true)?;
     }
     quota::made(txn, row.quota, row.stored, growth(request))?;
+    xattr::charge_new(txn, one.inode, &row, growth(request))?;
+    if row.is_directory() {
+        quota::defaults::restore(txn, (request, source.inode), (one.inode, &mut row))?;
+    }
     space::count(txn, |totals| {
         totals.inodes += 1;
         totals.stored += row.stored;

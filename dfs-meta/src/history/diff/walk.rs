@@ -272,7 +272,10 @@ impl Comparison {
             }
             (Err(kind), _) | (_, Err(kind)) => self.report(kind, false),
             (Ok(Some(old)), Ok(Some(new))) if old.row.is_directory() == new.row.is_directory() => {
-                if differs(&old.row, &new.row) || has_other_xattrs(readings, [&old, &new])? {
+                let is_thinned = old.row.is_thinned() || new.row.is_thinned();
+                if is_thinned && old.row.ctime != new.row.ctime {
+                    self.report(Kind::Missing, true);
+                } else if differs(&old.row, &new.row) || has_other_xattrs(readings, [&old, &new])? {
                     self.report(Kind::Changed, old.row.is_directory());
                 }
                 if old.row.is_directory() {

@@ -17,7 +17,7 @@ use crate::{
     },
 };
 use dfs_proto::{
-    change::RemoverKind,
+    change::{Remover, RemoverKind},
     error::FsError,
     id::InodeId,
     name::Name,
@@ -38,8 +38,8 @@ pub(super) const ONLY_REPLACED: Cause = Cause::During(1, 0);
 /// The tool that both removes and replaces files.
 pub(super) const RSYNC: &str = "rsync";
 
-/// The aim, and the program whose removals it takes back.
-type Aimed = Result<(Aim, Option<String>), UndoRefusal>;
+/// The aim, and the command whose removals it takes back.
+type Aimed = Result<(Aim, Option<Remover>), UndoRefusal>;
 
 type Places = [(InodeId, Range<u32>)];
 
@@ -99,10 +99,6 @@ pub(super) fn is_caused(removal: &Removal, cause: Cause) -> bool {
 fn rank(removal: &Removal) -> (u32, Timestamp, Option<Timestamp>) {
     let began = removal.remover().map(|remover| remover.began);
     (removal.until, removal.time, began)
-}
-
-fn program(removal: &Removal) -> Option<String> {
-    removal.remover().map(|remover| remover.program.clone())
 }
 
 impl<V: Rows, F: Fn() -> V> Search<'_, F> {
@@ -194,7 +190,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
                 snapshot,
                 removed,
             },
-            program(&one),
+            one.remover().cloned(),
         )))
     }
 
@@ -237,7 +233,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
         let Some(last) = last else {
             return Ok(Ok((replaced.map_or(Aim::Nothing, only_replaced), None)));
         };
-        let reach = match program(&last).as_deref() {
+        let reach = match last.remover().map(|remover| &*remover.program) {
             Some(RSYNC) => SEARCH_SECONDS,
             _ => PAUSE_SECONDS,
         };
@@ -258,12 +254,18 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
             last_plain.filter(|one| one.time.seconds + SEARCH_SECONDS >= last.time.seconds);
         let gives_way = is_clean_up && recent.is_some();
         if is_plain || !gives_way && self.is_unchanged(top, snapshot)? {
-            return Ok(Ok((Aim::Removals { cause, snapshot }, program(&last))));
+            return Ok(Ok((
+                Aim::Removals { cause, snapshot },
+                last.remover().cloned(),
+            )));
         }
         match recent {
             Some(one) => {
                 let (cause, snapshot) = aim_at(&one)?;
-                Ok(Ok((Aim::Removals { cause, snapshot }, program(&one))))
+                Ok(Ok((
+                    Aim::Removals { cause, snapshot },
+                    one.remover().cloned(),
+                )))
             }
             None => Ok(Ok((reverted.map_or(Aim::Nothing, only_replaced), None))),
         }

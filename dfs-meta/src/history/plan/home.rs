@@ -18,6 +18,8 @@ pub(super) struct Home {
     /// Whether this plan creates it.
     pub(super) is_new: bool,
     pub(super) quota: Option<InodeId>,
+    /// Whether this plan gives it a default quota for its subdirectories.
+    pub(super) gets_default: bool,
     pub(super) mtime: Option<Timestamp>,
     /// The directory that has the old one's path now.
     pub(super) heir: Option<InodeId>,
@@ -63,6 +65,7 @@ pub(super) fn present(
         directory,
         is_new: false,
         quota: row.as_ref().and_then(|row| row.quota),
+        gets_default: false,
         mtime: old
             .transpose()?
             .flatten()

@@ -13,6 +13,7 @@ use crate::{
         trash,
         tree::{self, LOGS, NOW, Removal},
     },
+    quota::defaults,
     tables::{
         damage::Damage,
         past::Past,
@@ -67,7 +68,7 @@ pub struct Plan {
     /// Whether copies of an earlier attempt are completed.
     completes: bool,
     /// The copy of each file with several names, and the number of names that may follow.
-    links: BTreeMap<InodeId, (InodeId, u32)>,
+    links: BTreeMap<InodeId, (InodeId, Option<InodeId>, u32)>,
     /// The last name that another file has taken, with its directory.
     taken: Option<(InodeId, Name)>,
     /// The newest removals of other commands.
@@ -161,6 +162,7 @@ impl Plan {
     pub fn notes(&self) -> UndoNotes {
         let mut notes = self.notes.clone();
         notes.program.clone_from(&self.job.program);
+        notes.remover = self.job.remover;
         notes.others.paths = self.others.iter().map(|(_, path)| path.clone()).collect();
         notes
     }
@@ -196,9 +198,11 @@ impl Plan {
         }
     }
 
-    /// Enters a present directory, and reports it if the trash has refused the command a file there.
+    /// Enters a present directory, and reports it if the trash or an eviction has cost the command a file there.
     fn enter_present(&mut self, read: &impl Rows, inode: InodeId) -> Result<(), Damage> {
-        if self.incomplete.contains(&inode) {
+        let state = |(_, snapshot)| tree::linked(&Past { read, snapshot }, inode);
+        let old = self.command.map(state).transpose()?.flatten();
+        if self.incomplete.contains(&inode) || old.is_some_and(|old| old.is_thinned()) {
             let path = self.walk.path(false);
             note(&mut self.notes.missing, || {
                 if path.is_empty() { ".".into() } else { path }
@@ -414,6 +418,7 @@ impl Plan {
             directory: InodeId(self.ids.start),
             is_new: true,
             quota: home.quota,
+            gets_default: false,
             mtime: Some(old.mtime),
             heir: heir
                 .filter(|(_, row)| row.is_directory())
@@ -448,11 +453,21 @@ impl Plan {
         read: &impl Rows,
         wanted: &Wanted<'_>,
         (inode, old): (InodeId, &InodeRow),
-        copy: Home,
+        mut copy: Home,
     ) -> Result<Restore, Damage> {
         let (home, snapshot) = (wanted.home, wanted.snapshot);
+        if old.is_directory() {
+            let (rule, limits) = defaults::returning(read, &self.job.request, inode)?;
+            copy.gets_default = rule.each.is_some();
+            if home.gets_default || limits.or(defaults::of(read, home.directory)?).is_some() {
+                copy.quota = Some(copy.directory);
+            }
+        }
         let link = self.link(read, (inode, old), home)?;
         self.tally(wanted, old, link.is_some());
+        if old.is_thinned() {
+            note(&mut self.notes.missing, || self.walk.path(true));
+        }
         if link.is_none() {
             self.ids.start += 1;
             self.planned(inode, old, snapshot, copy);
@@ -499,13 +514,11 @@ impl Plan {
         if old.is_directory() || old.links < 2 {
             return Ok(None);
         }
-        if let Some((copy, left)) = self.links.remove(&inode) {
+        if let Some((copy, quota, left)) = self.links.remove(&inode) {
             self.links
-                .extend((left > 1).then_some((inode, (copy, left - 1))));
+                .extend((left > 1).then_some((inode, (copy, quota, left - 1))));
             // A hard link cannot cross a quota's border.
-            let is_apart = read
-                .row::<InodeRow>(copy)?
-                .is_some_and(|row| row.quota != home.quota);
+            let is_apart = read.row::<InodeRow>(copy)?.map_or(quota, |row| row.quota) != home.quota;
             return Ok((!is_apart).then_some(copy));
         }
         match tree::linked(
@@ -528,7 +541,8 @@ impl Plan {
     fn planned(&mut self, inode: InodeId, old: &InodeRow, snapshot: u32, copy: Home) {
         if !old.is_directory() {
             if old.links > 1 && self.links.len() < LINKS_MAX {
-                self.links.insert(inode, (copy.directory, old.links - 1));
+                self.links
+                    .insert(inode, (copy.directory, copy.quota, old.links - 1));
             }
             return;
         }

@@ -1,5 +1,6 @@
 //! Applies the logged changes about the space of old contents.
 
+use super::shed::Shed;
 use crate::{
     blocks::collect_garbage::note_unused,
     history::pins,
@@ -36,6 +37,8 @@ pub enum SpaceChange {
     Evict(Vec<InodeId>),
     /// Sets or removes a directory's `--snapshots none`.
     Exclude(InodeId, bool),
+    /// Deletes old rows that a census has chosen. Needs format level 11.
+    Shed(Shed),
 }
 
 impl SpaceChange {
@@ -50,6 +53,7 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &SpaceChange) -> Result<
     let mut row = txn.row::<SnapshotSpaceRow>(())?.unwrap_or_default();
     match change {
         SpaceChange::Evict(files) => return Ok(evict(txn, now, files)?),
+        SpaceChange::Shed(shed) => return Ok(shed.apply(txn, now)?),
         SpaceChange::Floor(bytes) => row.floor = *bytes,
         SpaceChange::Record(eviction) => {
             row.evicted_files = row.evicted_files.saturating_add(eviction.files);

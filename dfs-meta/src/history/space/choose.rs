@@ -1,7 +1,7 @@
 //! Chooses the files to evict from the snapshots: the largest first, and no more than needed. Pure.
 
 use super::survey::{Held, Tally};
-use std::time::Duration;
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 /// Less space than this does not reopen a full cluster, so no file is evicted for it.
 pub const USEFUL_BYTES_MIN: u64 = 4 << 20;
@@ -17,7 +17,7 @@ const CHURN_WAIT: Duration = Duration::from_secs(8);
 const SEAL_WAIT: Duration = Duration::from_secs(2);
 /// The old contents below a quota may take this multiple of its limit. A removal of all its files thus
 /// fits beside as much earlier history.
-const QUOTA_FACTOR: u64 = 2;
+pub(super) const QUOTA_FACTOR: u64 = 2;
 
 /// Without a set floor, recent removals retain this percentage of the capacity.
 const RECENT_PERCENT: u64 = 5;
@@ -83,7 +83,8 @@ pub fn for_space(tally: &Tally, need: Need) -> Vec<Held> {
             step.saturating_sub(need.garbage.saturating_sub(churn))
         }
     };
-    let chosen = largest(above_floor(tally, need.floor), wanted);
+    let mut chosen = largest(by_cause(tally, above_floor(tally, need.floor)), wanted);
+    chosen.sort_unstable_by_key(|held| Reverse(*held));
     let is_early = need.waited.is_some_and(|waited| waited < SEAL_WAIT);
     match chosen.first() {
         Some(first) if is_early && first.bytes < STEP_BYTES_MIN => Vec::new(),
@@ -91,16 +92,33 @@ pub fn for_space(tally: &Tally, need: Need) -> Vec<Held> {
     }
 }
 
+/// Orders files, which come largest first, so that the quota or other file with the most always gives way next.
+fn by_cause(tally: &Tally, mut files: Vec<Held>) -> Vec<Held> {
+    let (origins, mut sums, mut ranks) = (tally.origins(), BTreeMap::new(), BTreeMap::new());
+    for held in files.iter().rev() {
+        let cause = origins[&held.file].quota.unwrap_or(held.file);
+        let sum = sums.entry(cause).or_insert(0);
+        *sum += held.bytes;
+        ranks.insert(held.file, *sum);
+    }
+    files.sort_by_cached_key(|held| Reverse(ranks[&held.file]));
+    files
+}
+
 /// The bytes by which old contents exceed the bound of a quota of `limit` bytes, and the listed files
-/// that give way for that. Recent removals stay within the floor and the limit.
+/// that give way for that. The newest removals stay within the limit, and the smallest also within the floor.
 pub fn for_quota(tally: &Tally, limit: u64, floor: Floor) -> (u64, Vec<Held>) {
     let excess = tally
         .bytes
         .saturating_sub(limit.saturating_mul(QUOTA_FACTOR));
-    (
-        excess,
-        largest(tally.beyond(floor.recent.min(limit)).1, excess),
-    )
+    let mut sum = 0;
+    let stale = tally.removals.iter().rfind(|(_, bytes)| {
+        sum += **bytes;
+        sum > limit
+    });
+    let (origins, mut files) = (tally.origins(), tally.beyond(floor.recent.min(limit)).1);
+    files.retain(|held| origins[&held.file].removed <= stale.map(|(removed, _)| *removed));
+    (excess, largest(files, excess))
 }
 
 /// The listed files that can leave, largest first. A file leaves whole, so it must fit above the floor.
@@ -138,7 +156,7 @@ fn largest(listed: Vec<Held>, mut bytes: u64) -> Vec<Held> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::survey::Origin, *};
     use dfs_proto::id::InodeId;
 
     const MIB: u64 = 1 << 20;
@@ -147,7 +165,7 @@ mod tests {
         let mut tally = Tally::default();
         for (file, size) in (1..).map(InodeId).zip(sizes) {
             let bytes = size * MIB;
-            tally.add(Held { bytes, file }, false, 10);
+            tally.add(Held { bytes, file }, Origin::default(), 10);
         }
         tally
     }
@@ -195,7 +213,8 @@ mod tests {
         let mut tally = tally(&[2, 3]);
         for (file, size) in (10..).map(InodeId).zip([4, 5, 6]) {
             let bytes = size * MIB;
-            tally.add(Held { bytes, file }, true, 10);
+            let (removed, quota) = (Some(1), None);
+            tally.add(Held { bytes, file }, Origin { removed, quota }, 10);
         }
         let cases: [(u64, u64, &[u64]); 3] = [
             (0, 1000, &[3, 2]),
@@ -214,6 +233,20 @@ mod tests {
         }
         let floor = Floor::of(0, 1000 * MIB);
         assert_eq!(sizes(for_quota(&tally, 4 * MIB, floor).1), [6, 5, 3]);
+    }
+
+    #[test]
+    fn the_small_files_of_a_large_quota_give_way_before_a_larger_file() {
+        let (mut tally, removed, quota) = (tally(&[20]), None, Some(InodeId(9)));
+        for file in (10..15).map(InodeId) {
+            let bytes = 8 * MIB;
+            tally.add(Held { bytes, file }, Origin { removed, quota }, 10);
+        }
+        let need = Need {
+            waited: Some(CHURN_WAIT),
+            ..Need::default()
+        };
+        assert_eq!(sizes(for_space(&tally, need)), [8, 8]);
     }
 
     #[test]

@@ -2,7 +2,10 @@
 //!
 //! Until the index of changes is complete, these searches scan directory entries.
 
-use super::survey::{Survey, last_row};
+use super::{
+    census::Census,
+    survey::{Survey, last_row},
+};
 use crate::history::index;
 use crate::tables::{
     damage::Damage,
@@ -13,7 +16,10 @@ use crate::tables::{
     txn::{Direction, Rows},
 };
 use bytes::Bytes;
-use dfs_proto::{id::InodeId, service::DirectorySpace};
+use dfs_proto::{
+    id::InodeId,
+    service::{CauseSpace, DirectorySpace},
+};
 use std::{cmp::Reverse, collections::BTreeMap, ops::ControlFlow};
 
 /// The largest files that a listing assigns to directories. They take about 50 MB of memory.
@@ -131,6 +137,23 @@ pub fn by_directory(read: &impl Rows) -> Result<Vec<DirectorySpace>, Damage> {
     }
     let path = Bytes::new();
     listed.extend((bytes > 0).then_some(DirectorySpace { path, bytes }));
+    Ok(listed)
+}
+
+/// The quotas and files with the most old rows, largest first, and a last line for the rows of neither.
+pub fn by_cause(read: &impl Rows) -> Result<Vec<CauseSpace>, Damage> {
+    let (mut census, mut listed) = (Census::new(read)?, Vec::new());
+    census.measure(read)?;
+    while census.is_scanning() {
+        census.measure(read)?;
+    }
+    for cause in census.causes().into_iter().take(DIRECTORIES_MAX) {
+        let path = path_of(read, cause.inode, usize::MAX)?.unwrap_or_default();
+        let (bytes, bound) = (cause.bytes, cause.bound);
+        listed.push(CauseSpace { path, bytes, bound });
+    }
+    let (path, bytes, bound) = (Bytes::new(), census.rest(), None);
+    listed.extend((bytes > 0).then_some(CauseSpace { path, bytes, bound }));
     Ok(listed)
 }
 

@@ -51,33 +51,49 @@ pub struct Held {
     pub file: InodeId,
 }
 
+/// The facts beside its size that decide when a file gives way.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Origin {
+    /// The first snapshot number after its removal, if that is recent.
+    pub removed: Option<u32>,
+    /// Its nearest quota.
+    pub quota: Option<InodeId>,
+}
+
 /// The old contents of a set of files.
 #[derive(Debug, Default)]
 pub struct Tally {
     /// Their total size.
     pub bytes: u64,
-    /// The part of recently removed files.
-    recent_bytes: u64,
+    /// The part of recently removed files, by [`Origin::removed`].
+    pub(super) removals: BTreeMap<u32, u64>,
     /// The largest of those files.
-    recent: BinaryHeap<Reverse<Held>>,
+    recent: BinaryHeap<Reverse<(Held, Origin)>>,
     /// The largest other files.
-    others: BinaryHeap<Reverse<Held>>,
+    others: BinaryHeap<Reverse<(Held, Origin)>>,
 }
 
 impl Tally {
     /// Counts a file, and lists it if it is among the `listed` largest of its kind.
-    pub fn add(&mut self, held: Held, is_recent: bool, listed: usize) {
+    pub fn add(&mut self, held: Held, origin: Origin, listed: usize) {
         self.bytes += held.bytes;
-        self.recent_bytes += held.bytes * u64::from(is_recent);
-        let largest = if is_recent {
+        let largest = if let Some(removed) = origin.removed {
+            *self.removals.entry(removed).or_default() += held.bytes;
             &mut self.recent
         } else {
             &mut self.others
         };
-        largest.push(Reverse(held));
+        largest.push(Reverse((held, origin)));
         if largest.len() > listed {
             largest.pop();
         }
+    }
+
+    /// The origin of each listed file.
+    pub(super) fn origins(&self) -> BTreeMap<InodeId, Origin> {
+        let all = self.recent.iter().chain(&self.others);
+        all.map(|Reverse((held, origin))| (held.file, *origin))
+            .collect()
     }
 
     /// The listed files, largest first.
@@ -88,14 +104,14 @@ impl Tally {
     /// Spares the smallest recently removed files that fit in `allowance` bytes. Returns the size of
     /// the rest, and its listed files, largest first.
     pub fn beyond(&self, allowance: u64) -> (u64, Vec<Held>) {
-        let (mut spared, mut files) = (self.recent_bytes, self.others.clone());
+        let (mut spared, mut files) = (self.removals.values().sum::<u64>(), self.others.clone());
         for one in self.recent.clone().into_sorted_vec() {
             if spared > allowance {
-                spared -= one.0.bytes;
+                spared -= one.0.0.bytes;
                 files.push(one);
             }
         }
-        let files = files.into_sorted_vec().into_iter().map(|one| one.0);
+        let files = files.into_sorted_vec().into_iter().map(|one| one.0.0);
         (self.bytes - spared.min(allowance), files.collect())
     }
 }
@@ -312,12 +328,16 @@ impl Survey {
             return Ok(());
         };
         let times = removed_at(read, held.file)?.zip(self.now);
-        let is_recent = times.is_some_and(|(at, now)| at.seconds + RECENT_SECONDS > now.seconds);
-        self.all.add(held, is_recent, self.listed);
-        if let Some(unread) = self.unread.as_mut().filter(|_| !is_read) {
-            unread.add(held, is_recent, self.listed);
-        }
+        let recent = times.filter(|((at, _), now)| at.seconds + RECENT_SECONDS > now.seconds);
         let nearest = last_row(read, held.file)?.and_then(|row| row.quota);
+        let origin = Origin {
+            removed: recent.map(|((_, until), _)| until),
+            quota: nearest,
+        };
+        self.all.add(held, origin, self.listed);
+        if let Some(unread) = self.unread.as_mut().filter(|_| !is_read) {
+            unread.add(held, origin, self.listed);
+        }
         // The quota of a removed file may be gone too.
         if account::leads_up(read, nearest)? {
             for quota in account::chain(read, nearest)? {
@@ -325,7 +345,7 @@ impl Survey {
                 self.quotas
                     .entry(quota)
                     .or_default()
-                    .add(held, is_recent, listed);
+                    .add(held, origin, listed);
             }
         }
         Ok(())
@@ -333,12 +353,14 @@ impl Survey {
 }
 
 /// The end of a file's newest version, if the file has no name any more.
-fn removed_at(read: &impl Rows, file: InodeId) -> Result<Option<Timestamp>, Damage> {
+fn removed_at(read: &impl Rows, file: InodeId) -> Result<Option<(Timestamp, u32)>, Damage> {
     let mut found = None;
     if read.row::<InodeRow>(file)?.is_none_or(|row| row.links == 0) {
         let range = Key::Inode(file).bytes().own_versions().prefix();
         read.visit(&range, Direction::Down, &mut |key, value| {
-            found = Some(Version::decode(key, value)?.ended);
+            if let Key::Version { until, .. } = Key::parse(key)? {
+                found = Some((Version::decode(key, value)?.ended, until));
+            }
             Ok(ControlFlow::Break(()))
         })?;
     }

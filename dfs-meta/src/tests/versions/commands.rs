@@ -42,18 +42,10 @@ fn undo(bench: &Script, name: &str) -> (String, i64) {
         scope: UndoScope::Latest,
         user: None,
     };
-    let (aim, program) = aim(&|| reader.view_tables(), &asker, &request)
+    let aimed = aim(&|| reader.view_tables(), &asker, &request)
         .unwrap()
         .unwrap();
-    let (job, read) = (
-        Job {
-            asker,
-            request,
-            aim,
-            program,
-        },
-        reader.view_tables(),
-    );
+    let (job, read) = (Job::new(asker, request, aimed), reader.view_tables());
     let (mut plan, mut found) = (Plan::new(&read, &job, false).unwrap(), Vec::new());
     while !plan.is_done() {
         let step = plan.step(&read).unwrap();

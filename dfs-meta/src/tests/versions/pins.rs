@@ -268,15 +268,10 @@ fn undone(bench: &Script, asker: &Asker, top: &str, time: Timestamp) -> Vec<Stri
     };
     let reader = bench.reader();
     let view = || reader.view_tables();
-    let Ok((aim, program)) = aim(&view, asker, &request).unwrap() else {
+    let Ok(aimed) = aim(&view, asker, &request).unwrap() else {
         return Vec::new();
     };
-    let job = Job {
-        asker: asker.clone(),
-        request,
-        aim,
-        program,
-    };
+    let job = Job::new(asker.clone(), request, aimed);
     let mut plan = Plan::new(&view(), &job, false).unwrap();
     plan.list_paths();
     while !plan.is_done() {

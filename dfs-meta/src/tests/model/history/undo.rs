@@ -106,16 +106,11 @@ impl Historian {
     /// Resolves a request, unless it is refused.
     pub(super) fn job(&self, asker: Asker, request: UndoRequest) -> Option<Job> {
         let reader = self.pair.reader();
-        let (aim, program) = match aim(&|| reader.view_tables(), &asker, &request) {
+        let aimed = match aim(&|| reader.view_tables(), &asker, &request) {
             Err(FsError::Denied(_)) => return None,
             aimed => aimed.expect("reads").ok()?,
         };
-        Some(Job {
-            asker,
-            request,
-            aim,
-            program,
-        })
+        Some(Job::new(asker, request, aimed))
     }
 
     /// Runs an undo in short steps. Sometimes it plans anew, as a new leader would.
