@@ -5,8 +5,8 @@ use dfs_host::{
     logs::LogSettings,
     monitor::MetricsAddress,
     settings::{
-        Finding, parse_address, parse_bytes, parse_duration, parse_listen, parse_path,
-        parse_period, parse_socket,
+        Finding, parse_address, parse_bytes, parse_duration, parse_listen, parse_master,
+        parse_path, parse_period, parse_socket,
     },
 };
 use dfs_proto::timing::Timing;
@@ -52,7 +52,7 @@ pub struct Settings {
     pub socket: Option<String>,
 
     /// Addresses of the masters to join, separated by commas; an empty data folder then never becomes a new file system
-    #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = parse_address)]
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = parse_master)]
     pub join: Vec<String>,
 
     /// Each HOST:PORT under which other machines reach this master; masters use the first. Default: as the other masters see it

@@ -7,19 +7,20 @@ use dfs_proto::{
     view::Limits,
 };
 
+fn shown(Limits { bytes, inodes }: Limits) -> String {
+    let limit = |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |most| most.to_string());
+    format!("{} bytes, {} inodes", limit(bytes), limit(inodes))
+}
+
 /// The action and detail of a call that changes a setting or copies all metadata.
 pub(crate) fn audited(call: &Call) -> Option<(&'static str, String)> {
-    let limit = |limit: &Option<u64>| limit.map_or("unlimited".to_owned(), |most| most.to_string());
     Some(match call {
-        Call::SetQuota {
-            directory,
-            limits: Limits { bytes, inodes },
-        } => {
-            let (bytes, inodes) = (limit(bytes), limit(inodes));
-            (
-                "quota",
-                format!("inode {directory}: {bytes} bytes, {inodes} inodes"),
-            )
+        Call::SetQuota { directory, limits } => {
+            ("quota", format!("inode {directory}: {}", shown(*limits)))
+        }
+        Call::SetDefaultQuota { directory, each } => {
+            let each = each.map_or("removed".to_owned(), shown);
+            ("quota", format!("each in inode {directory}: {each}"))
         }
         Call::RemoveQuota { directory } => ("quota", format!("inode {directory}: removed")),
         Call::SetPolicy { directory, copies } => {
@@ -95,6 +96,7 @@ pub(crate) fn took_effect(reply: &Reply) -> bool {
         reply,
         Reply::SetQuota(Ok(_))
             | Reply::RemoveQuota(Ok(()))
+            | Reply::SetDefaultQuota(Ok(()))
             | Reply::SetPolicy(Ok(()))
             | Reply::SetExclusion(Ok(()))
             | Reply::SetSnapshotFloor(Ok(()))

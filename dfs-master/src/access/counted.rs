@@ -7,7 +7,7 @@ use dfs_proto::{change::Change, id::SessionId, service::MasterRequest};
 pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
     use MasterRequest as Asked;
     Some(match asked {
-        Asked::OpenSession { .. } | Asked::Statfs { .. } => return None,
+        Asked::OpenSession { .. } | Asked::Statfs { .. } | Asked::SquashesRoot {} => return None,
         Asked::Change { ticket, change } => (ticket.session, verb(change)),
         Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
         Asked::Late { session, .. } => (*session, Verb::Batch),
@@ -19,6 +19,7 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         | Asked::ShortenLeases { session }
         | Asked::Watch { session, .. }
         | Asked::DescribeMount { session, .. }
+        | Asked::ReportUsers { session, .. }
         | Asked::Confirm { session } => (*session, Verb::Events),
         Asked::Committed { session, .. } => (*session, Verb::Committed),
         Asked::Lookup { session, .. } => (*session, Verb::Lookup),

@@ -97,6 +97,10 @@ fn check_growth(leader: &Leader) -> Result<(), String> {
 
 /// Makes rights enforceable, and returns the form to store.
 pub(super) async fn prepare_rights(leader: &Leader, mut rights: Rights) -> Result<Rights, FsError> {
+    if rights.squash {
+        // Rights that precede the level would count as those of an earlier release.
+        leader.raise_level().await?;
+    }
     if let Some(directory) = rights.below {
         rights.below = leader.space.mark_subtree(directory).await?;
     }

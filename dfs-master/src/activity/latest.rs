@@ -1,6 +1,6 @@
 //! The latest report of each sender, until it expires.
 
-use dfs_proto::activity::{ActivityReport, DIRECTORIES_MAX, Load};
+use dfs_proto::activity::{ActivityReport, Load};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The maximum number of mounts, and of minions, with a stored report.
@@ -11,12 +11,12 @@ const VALID_MIN: Duration = Duration::from_secs(10);
 const VALID_MAX: Duration = Duration::from_secs(60);
 
 /// Reports with their expiry times, by sender.
-pub(super) struct Latest<Sender> {
-    reports: BTreeMap<Sender, (Duration, ActivityReport)>,
+pub(super) struct Latest<Sender, Report = ActivityReport> {
+    reports: BTreeMap<Sender, (Duration, Report)>,
     swept_at: Duration,
 }
 
-impl<Sender> Default for Latest<Sender> {
+impl<Sender, Report> Default for Latest<Sender, Report> {
     fn default() -> Self {
         Latest {
             reports: BTreeMap::new(),
@@ -25,32 +25,32 @@ impl<Sender> Default for Latest<Sender> {
     }
 }
 
-impl<Sender: Ord + Copy> Latest<Sender> {
+impl<Sender: Ord + Copy, Report> Latest<Sender, Report> {
     /// Replaces a sender's report. A full table ignores new senders.
-    pub(crate) fn insert(&mut self, sender: Sender, mut report: ActivityReport, now: Duration) {
+    pub(crate) fn insert(&mut self, sender: Sender, span: Duration, report: Report, now: Duration) {
         if now >= self.swept_at + VALID_MIN {
             self.reports.retain(|_, (expiry, _)| now < *expiry);
             self.swept_at = now;
         }
         if self.reports.len() < SENDERS_MAX || self.reports.contains_key(&sender) {
-            report.directories.truncate(DIRECTORIES_MAX);
-            report.directories.shrink_to_fit();
-            let valid = report.span.saturating_mul(2).clamp(VALID_MIN, VALID_MAX);
+            let valid = span.saturating_mul(2).clamp(VALID_MIN, VALID_MAX);
             self.reports.insert(sender, (now + valid, report));
         }
     }
 
+    /// Returns a sender's report, if it is valid.
+    pub(crate) fn get(&self, sender: Sender, now: Duration) -> Option<&Report> {
+        let (expiry, report) = self.reports.get(&sender)?;
+        (now < *expiry).then_some(report)
+    }
+}
+
+impl<Sender: Ord + Copy> Latest<Sender> {
     /// Returns a sender's load, if its report is valid.
     pub(crate) fn load(&self, sender: Sender, now: Duration) -> Option<Load> {
         self.get(sender, now).map(|report| Load {
             rates: report.work.rates(report.span),
             waiting: report.waiting,
         })
-    }
-
-    /// Returns a sender's report, if it is valid.
-    pub(crate) fn get(&self, sender: Sender, now: Duration) -> Option<&ActivityReport> {
-        let (expiry, report) = self.reports.get(&sender)?;
-        (now < *expiry).then_some(report)
     }
 }

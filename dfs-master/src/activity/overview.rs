@@ -3,7 +3,7 @@
 use super::{latest::SENDERS_MAX, record::Activity};
 use crate::{leadership::paths, minions::Minions};
 use dfs_proto::{
-    activity::{DirectoryLoad, Load, MinionLoad, MountLoad, Overview, Rates},
+    activity::{DirectoryLoad, Load, MinionLoad, MountLoad, Overview, Rates, UserLoad},
     error::FsError,
     id::{InodeId, SessionId},
 };
@@ -33,7 +33,14 @@ pub(crate) async fn overview(activity: &Activity, minions: &Minions) -> Result<O
         mounts: busiest(mounts, |mount| mount.load),
         minions: busiest(minion_loads(activity, minions, now), |minion| minion.load),
         directories: directories(minions, reported).await?,
+        users: Vec::new(),
     })
+}
+
+/// Returns the busiest users. The overview omits them, because the page has no login.
+pub(crate) fn users(activity: &Activity, minions: &Minions) -> Result<Vec<UserLoad>, FsError> {
+    let now = minions.now();
+    Ok(activity.users(&mounts(activity, minions, now)?, now))
 }
 
 fn mounts(

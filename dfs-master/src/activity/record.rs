@@ -5,7 +5,11 @@ use super::{
     time_series::{self, History, Sample},
 };
 use dfs_proto::{
-    activity::{ActivityReport, Load, Rates, SPAN_MIN, Work},
+    activity::{
+        ActivityReport, DIRECTORIES_MAX, Load, MountLoad, Rates, SPAN_MIN, USERS_MAX, UserLoad,
+        Users, Work,
+    },
+    change::PROGRAM_BYTES_MAX,
     id::{InodeId, MinionId, SessionId},
 };
 use parking_lot::Mutex;
@@ -20,6 +24,7 @@ pub struct Activity {
     /// Locked before `minions`.
     mounts: Mutex<Senders<SessionId>>,
     minions: Mutex<Senders<MinionId>>,
+    users: Mutex<Latest<SessionId, Users>>,
 }
 
 /// The record of one kind of sender.
@@ -36,10 +41,12 @@ impl<Sender: Ord + Copy> Senders<Sender> {
         }
     }
 
-    fn note(&mut self, sender: Sender, report: ActivityReport, uptime: Duration) {
+    fn note(&mut self, sender: Sender, mut report: ActivityReport, uptime: Duration) {
         if report.span >= SPAN_MIN {
             self.history.add(report.work, report.span, uptime);
-            self.latest.insert(sender, report, uptime);
+            report.directories.truncate(DIRECTORIES_MAX);
+            report.directories.shrink_to_fit();
+            self.latest.insert(sender, report.span, report, uptime);
         }
     }
 }
@@ -51,6 +58,7 @@ impl Activity {
             since: now,
             mounts: Mutex::new(Senders::new()),
             minions: Mutex::new(Senders::new()),
+            users: Mutex::default(),
         }
     }
 
@@ -62,6 +70,44 @@ impl Activity {
     /// Records the report of a registered minion.
     pub fn note_minion(&self, minion: MinionId, report: ActivityReport, now: Duration) {
         self.minions.lock().note(minion, report, self.uptime(now));
+    }
+
+    /// Records the busiest users of a session.
+    pub fn note_users(&self, session: SessionId, mut users: Users, now: Duration) {
+        users.busiest.truncate(USERS_MAX);
+        users.busiest.shrink_to_fit();
+        for (_, name) in users.busiest.iter_mut().flat_map(|one| &mut one.process) {
+            *name = name.chars().take(PROGRAM_BYTES_MAX).collect();
+        }
+        self.users.lock().insert(session, users.span, users, now);
+    }
+
+    /// Sums the users of these mounts, with the busiest first.
+    pub fn users(&self, mounts: &[MountLoad], now: Duration) -> Vec<UserLoad> {
+        let mut shares: BTreeMap<u32, Vec<_>> = BTreeMap::new();
+        for mount in mounts {
+            let report = self.users.lock().get(mount.session, now).cloned();
+            let Users { span, busiest } = report.unwrap_or_default();
+            for user in busiest {
+                let share = (user.work.scaled(span, COMMON_SPAN), mount, user.process);
+                shares.entry(user.uid).or_default().push(share);
+            }
+        }
+        let mut users = Vec::from_iter(shares.into_iter().filter_map(|(uid, shares)| {
+            let mut sum = Work::default();
+            shares.iter().for_each(|(work, ..)| sum += *work);
+            let (_, mount, process) = shares.iter().max_by_key(|(work, ..)| work.weight())?;
+            Some(UserLoad {
+                uid,
+                rates: sum.rates(COMMON_SPAN),
+                mounts: shares.len() as u64,
+                host: mount.host.clone(),
+                process: process.clone(),
+            })
+        }));
+        users.sort_by(|a, b| b.rates.weight().total_cmp(&a.rates.weight()));
+        users.truncate(USERS_MAX);
+        users
     }
 
     /// A session's load; `None` without a recent report.

@@ -35,7 +35,12 @@ pub(super) async fn watch(leader: &Arc<Leader>, dials: bool) {
         sleep(leader.host.settings.suspect_after).await;
         loop {
             sleep(INTERVAL).await;
-            if leader.standby.is_unconfirmed() || leader.space.reserve.lock().read_only() {
+            // An event would stall a lone master whose disk hangs.
+            let is_trying = leader.own_trial.lock().is_some();
+            if is_trying
+                || leader.standby.is_unconfirmed()
+                || leader.space.reserve.lock().read_only()
+            {
                 continue;
             }
             let step = async {

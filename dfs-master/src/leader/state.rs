@@ -60,6 +60,8 @@ pub struct Leader {
     pub announcing: tokio::sync::Mutex<()>,
     /// The same for the record of a mount.
     pub describing: tokio::sync::Mutex<()>,
+    /// The sessions of the mounts whose subdirectory is removed or moved.
+    pub stale_mounts: parking_lot::Mutex<BTreeMap<(String, String), dfs_proto::id::SessionId>>,
     /// The time since which each mount should serve, and does not.
     pub unserved: parking_lot::Mutex<BTreeMap<(String, String), Duration>>,
     /// Why the last notification has failed, while it is due.
@@ -101,6 +103,7 @@ impl Leader {
             own_ip: Default::default(),
             announcing: Default::default(),
             describing: Default::default(),
+            stale_mounts: Default::default(),
             unserved: Default::default(),
             notification_fault: Default::default(),
             leadership,

@@ -71,6 +71,10 @@ pub(crate) async fn record(
     if known.is_none() && (all.len() >= RECORDS_MAX.0 || neighbours >= RECORDS_MAX.1) {
         return Ok(());
     }
+    match health.ending.take_if(|ending| *ending == Ending::Stale) {
+        Some(_) => leader.stale_mounts.lock().insert(key.clone(), session),
+        None => leader.stale_mounts.lock().remove(&key),
+    };
     let record = updated(known, (session, health), leader.host.clock.wall());
     match known == Some(&record) {
         true => Ok(()),
@@ -136,6 +140,7 @@ pub(crate) async fn review(leader: &Leader) -> Result<(), FsError> {
     }
     *leader.unserved.lock() = unserved;
     for key in needless {
+        leader.stale_mounts.lock().remove(&key);
         let change = MachinesChange::Mount(key, None);
         leader.change_machines(change).await?;
     }
@@ -166,6 +171,12 @@ pub(crate) fn findings(leader: &Leader, machines: &[MachineStatus]) -> (Vec<Alar
             } else if state == MountState::Silent {
                 notes.push(missing);
             }
+        }
+        if state == MountState::Serves
+            && leader.stale_mounts.lock().get(&key) == Some(&record.session)
+        {
+            let (host, point) = named();
+            alarms.push(Problem::MountStale { host, point });
         }
         if health.has_unsent && state != MountState::Absent && !record.is_dismissed {
             let (host, point) = named();

@@ -9,6 +9,7 @@ use crate::{
     leadership::paths,
     members,
     repair::{cold, last_copies, policies, retire},
+    sessions::inquiry,
     snapshots::{offsite, pins, requests, undo, usage},
     space::{propagated, quotas},
     standby::stream,
@@ -18,10 +19,10 @@ use dfs_meta::history::space::SpaceChange;
 use dfs_meta::machines::{MachinesChange, events};
 use dfs_proto::service::{
     ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances,
-    LastCopies, Leave, Occupancy,
+    Holders, LastCopies, Leave, Occupancy, QuotaRule, Removals,
 };
 use dfs_proto::{
-    activity::Overview,
+    activity::{Overview, UserLoad},
     attr::Attr,
     block::{Capability, Copies, ReplicaState},
     error::FsError,
@@ -87,6 +88,30 @@ impl Admin for AdminService {
 
     async fn activity(self, _: Context) -> Result<Overview, FsError> {
         overview::overview(&self.leader.activity, &self.leader.minions).await
+    }
+
+    async fn users(self, _: Context) -> Result<Vec<UserLoad>, FsError> {
+        overview::users(&self.leader.activity, &self.leader.minions)
+    }
+
+    async fn holders(self, _: Context, inode: InodeId, detailed: bool) -> Result<Holders, FsError> {
+        inquiry::holders(&self.leader.sessions, inode, detailed).await
+    }
+
+    async fn removals(
+        self,
+        _: Context,
+        asker: Asker,
+        subject: Subject,
+        after: Option<Name>,
+    ) -> Result<Removals, FsError> {
+        let page = requests::list(&self.leader.snapshots, &asker, &subject, after).await?;
+        let removers = page.entries.iter().map(|one| one.remover.clone()).collect();
+        Ok((page, removers))
+    }
+
+    async fn remover(self, _: Context, token: u64) -> Result<Option<u32>, FsError> {
+        undo::remover(&self.leader.snapshots, token)
     }
 
     async fn find(self, _: Context, path: Bytes) -> Result<Attr, FsError> {
@@ -157,6 +182,19 @@ impl Admin for AdminService {
 
     async fn remove_quota(self, _: Context, directory: InodeId) -> Result<(), FsError> {
         quotas::remove(&self.leader.space, directory).await
+    }
+
+    async fn set_default_quota(
+        self,
+        _: Context,
+        directory: InodeId,
+        each: Option<Limits>,
+    ) -> Result<(), FsError> {
+        quotas::set_default(&self.leader.space, directory, each).await
+    }
+
+    async fn quota_rules(self, _: Context, after: InodeId) -> Result<Vec<QuotaRule>, FsError> {
+        quotas::rules(&self.leader.space, after).await
     }
 
     async fn quotas_of(self, _: Context, inode: InodeId) -> Result<Vec<QuotaStatus>, FsError> {

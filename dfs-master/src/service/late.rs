@@ -9,6 +9,7 @@ use dfs_host::report::Problem;
 use dfs_meta::{
     command::{Act, LateChange},
     late::{self, plan::Plan},
+    namespace::directory,
     tables::{rows::OutboxRow, txn::Rows},
 };
 use dfs_proto::{
@@ -52,6 +53,10 @@ impl Leader {
         let last = late.steps.last().map_or(first, |step| step.number);
         late.steps
             .retain(|step| late::is_repeat(&self.reader.view_tables(), step) != Ok(true));
+        if directory::growing(&self.reader.view_tables(), late.home).is_err() {
+            // The mounted subdirectory is removed.
+            late.home = late.below.unwrap_or(InodeId::ROOT);
+        }
         let late = &late;
         match self.apply_late(session, late).await {
             Err(error) if is_passing(&error) => return Err(error),

@@ -16,7 +16,7 @@ use dfs_meta::{
 };
 use dfs_proto::session::late::{Late, SetAside};
 use dfs_proto::{
-    activity::ActivityReport,
+    activity::{ActivityReport, Users},
     attr::Attr,
     change::{Change, Changed, Logged, Ticket},
     error::FsError,
@@ -213,6 +213,12 @@ impl Master for MasterService {
         Ok(self.with_position(self.leader.reader.lent(|_| Ok(()), |()| false)?))
     }
 
+    async fn report_users(self, _: Context, id: SessionId, users: Users) -> Result<(), FsError> {
+        let leader = self.leader;
+        leader.activity.note_users(id, users, leader.now());
+        Ok(())
+    }
+
     async fn epoch_times(
         self,
         _: Context,
@@ -226,6 +232,11 @@ impl Master for MasterService {
             ))
         };
         Ok(self.with_position(self.leader.reader.lent(read, |_| true)?))
+    }
+
+    /// The guard answers for a squashed client.
+    async fn squashes_root(self, _: Context) -> Result<bool, FsError> {
+        Ok(false)
     }
 
     async fn describe_mount(

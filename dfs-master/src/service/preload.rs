@@ -37,6 +37,7 @@ pub(crate) async fn preloaded(leadership: &Leadership, request: Call) -> Result<
         | Call::Confirm { .. }
         | Call::ShortenLeases { .. }
         | Call::DescribeMount { .. }
+        | Call::ReportUsers { .. }
         | Call::Distances { .. }
         | Call::ReportBad { .. }
         | Call::Pin { .. } => true,

@@ -13,7 +13,7 @@ use dfs_proto::{
 };
 use dfs_trust::IdentityId;
 use futures::future::join_all;
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 
 /// Maximum wait for sessions that cannot have changed a path. A healthy one needs milliseconds.
@@ -106,10 +106,17 @@ impl Sessions {
         self.act(act).await.map(drop)
     }
 
-    /// Makes all sessions release their write leases for deferred changes. A slow session does so after
+    /// Makes these sessions release their write leases for deferred changes. A slow session does so after
     /// the return, which the margin of its quota covers.
-    pub(crate) async fn stop_deferring(&self) -> Result<(), FsError> {
-        let drained = timeout(RELEASE_WAIT, self.drain(|_, _| true, true)).await;
+    pub(crate) async fn stop_deferring(
+        &self,
+        sessions: &BTreeSet<SessionId>,
+    ) -> Result<(), FsError> {
+        let drained = timeout(
+            RELEASE_WAIT,
+            self.drain(|one, _| sessions.contains(&one), true),
+        )
+        .await;
         drained.map_or(Ok(()), |drained| drained.map(drop))
     }
 

@@ -10,6 +10,7 @@ mod expiry;
 mod footprint;
 mod grace;
 mod holders;
+pub(crate) mod inquiry;
 mod lapse;
 mod leases;
 mod lock_queues;

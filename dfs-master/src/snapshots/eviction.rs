@@ -8,7 +8,6 @@ use super::{
     surveyor::{Demand, Surveyed, Surveyor},
 };
 use crate::space::{Tier, total_and_free, writable};
-use dfs_host::report::evicted;
 use dfs_meta::{
     history::space::{
         self, Floor, Held, Need, SpaceChange, Survey, USEFUL_BYTES_MIN, for_quota, for_space,
@@ -22,7 +21,7 @@ use dfs_meta::{
 use dfs_proto::{
     error::FsError,
     id::{BlockId, InodeId},
-    service::{Actor, Eviction, EvictionCause},
+    service::EvictionCause,
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -145,27 +144,9 @@ impl Evictor {
         let Some(largest) = files.first().map(|held| held.file) else {
             return Ok(());
         };
-        let limit = crate::repair::last_copies::NAMES_MAX;
-        let path = snapshots
-            .scan(move |reader| Ok(space::path_of(&reader.view_tables(), largest, limit)?));
-        let path = path.await?;
-        let eviction = Eviction {
-            at: snapshots.proposer.now(),
-            cause,
-            files: files.len() as u64,
-            bytes: files.iter().map(|held| held.bytes).sum(),
-            largest,
-            path: path.unwrap_or_default(),
-        };
-        // The records come first, so that no crash hides an eviction.
-        let detail = evicted(&eviction);
-        tracing::info!("evicting from the snapshots: {detail}");
+        let bytes = files.iter().map(|held| held.bytes).sum();
         snapshots
-            .change_space(SpaceChange::Record(eviction))
-            .await?;
-        snapshots
-            .trust
-            .record(Actor::Master, "evict", detail)
+            .record_eviction(cause, largest, files.len() as u64, bytes)
             .await?;
         self.evicting = files.iter().map(|held| held.file).collect();
         self.surveyor.note_eviction();

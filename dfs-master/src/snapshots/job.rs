@@ -64,12 +64,7 @@ fn prepare(
     let mut job = match unfinished {
         Some(job) => job,
         None => match aim(&view, &asker, &request)? {
-            Ok((aim, program)) => Job {
-                asker,
-                request,
-                aim,
-                program,
-            },
+            Ok(aimed) => Job::new(asker, request, aimed),
             Err(refusal) => return Ok(Err(refusal)),
         },
     };

@@ -11,6 +11,7 @@ mod polled;
 pub(crate) mod requests;
 mod rows;
 mod schedule;
+mod shedding;
 mod state;
 mod surveyor;
 pub(crate) mod undo;

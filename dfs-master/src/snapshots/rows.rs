@@ -2,11 +2,12 @@
 
 use super::state::SnapshotState;
 use crate::space::Room;
+use dfs_host::report::evicted;
 use dfs_meta::{
     command::{Act, HistoryChange},
     history::{
         retention::{LOW_PERCENT, PAUSE_PERCENT},
-        space::SpaceChange,
+        space::{SpaceChange, path_of},
     },
     tables::{
         rows::{EraRow, HistoryRow, SnapshotSpaceRow, UndoRow},
@@ -15,7 +16,8 @@ use dfs_meta::{
 };
 use dfs_proto::{
     error::FsError,
-    service::{SnapshotSpace, Snapshots},
+    id::InodeId,
+    service::{Actor, Eviction, EvictionCause, SnapshotSpace, Snapshots},
 };
 
 impl SnapshotState {
@@ -53,6 +55,31 @@ impl SnapshotState {
     /// Logs a change about the space of old contents.
     pub async fn change_space(&self, change: SpaceChange) -> Result<(), FsError> {
         self.change_history(HistoryChange::Space(change)).await
+    }
+
+    /// Records an eviction before it begins, so that no crash hides it.
+    pub(super) async fn record_eviction(
+        &self,
+        cause: EvictionCause,
+        largest: InodeId,
+        files: u64,
+        bytes: u64,
+    ) -> Result<(), FsError> {
+        let limit = crate::repair::last_copies::NAMES_MAX;
+        let path = self.scan(move |reader| Ok(path_of(&reader.view_tables(), largest, limit)?));
+        let path = path.await?.unwrap_or_default();
+        let eviction = Eviction {
+            at: self.proposer.now(),
+            cause,
+            files,
+            bytes,
+            largest,
+            path,
+        };
+        let detail = evicted(&eviction);
+        tracing::info!("evicting from the snapshots: {detail}");
+        self.change_space(SpaceChange::Record(eviction)).await?;
+        self.trust.record(Actor::Master, "evict", detail).await
     }
 
     /// The settings and records about the space of old contents.

@@ -1,6 +1,6 @@
 //! Takes and expires snapshots, collects the versions that none contains, and builds the index of changes.
 
-use super::{offsite, pins, state::SnapshotState};
+use super::{offsite, pins, shedding::Shedder, state::SnapshotState};
 use crate::{
     folder,
     leadership::{SIZE_LEVEL, TRASH_LEVEL},
@@ -35,6 +35,7 @@ pub(crate) struct Schedule {
     taken: Option<Duration>,
     squeezed: Option<Duration>,
     sweep: Sweep,
+    shedder: Shedder,
     is_marked_indexed: bool,
 }
 
@@ -45,7 +46,9 @@ impl Schedule {
         snapshots.forgets.lock().expire(snapshots.now());
         let indexed = self.index(snapshots).await;
         let switched = self.switch_trash(snapshots).await;
-        self.rotate(snapshots).await.and(indexed).and(switched)
+        let shed = self.shedder.step(snapshots, snapshots.now() + SLICE).await;
+        let rotated = self.rotate(snapshots).await;
+        rotated.and(indexed).and(switched).and(shed)
     }
 
     /// Opens the trash once all masters have it (M10), and closes it while removals must free their rows.
@@ -167,7 +170,7 @@ impl Schedule {
         let pinned = BTreeSet::from_iter(pins.of_names().chain(pins.in_use()));
         unpinned.retain(|one| !one.is_base && !pinned.contains(&one.number));
         let step = squeezed(&unpinned, history.retention);
-        if step.is_none() && pins.readers.is_empty() {
+        if !self.shedder.lacks_payer || step.is_none() && pins.readers.is_empty() {
             return Ok(());
         }
         let waited = self

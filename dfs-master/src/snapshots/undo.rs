@@ -80,6 +80,18 @@ pub(crate) async fn request(
     Ok(answer)
 }
 
+/// The user whose removals a job has taken back. A caller that gets no file learns none.
+pub(crate) fn remover(snapshots: &SnapshotState, token: u64) -> Result<Option<u32>, FsError> {
+    Ok(
+        result(snapshots, token)?.and_then(|answer| match answer.state {
+            UndoState::Ended(report) if report.files + report.directories > 0 => {
+                answer.notes.remover
+            }
+            _ => None,
+        }),
+    )
+}
+
 /// The result of a job that has ended.
 fn result(snapshots: &SnapshotState, token: u64) -> Result<Option<UndoAnswer>, FsError> {
     if let Some((_, result)) = snapshots.results.lock().iter().find(|(of, _)| *of == token) {

@@ -6,15 +6,26 @@ use bytes::Bytes;
 use dfs_host::threads;
 use dfs_meta::{
     command::{Act, HistoryChange},
-    history::space::{SpaceChange, by_directory},
+    history::space::{SpaceChange, by_cause, by_directory},
 };
-use dfs_proto::{error::FsError, id::InodeId, service::DirectorySpace};
+use dfs_proto::{
+    error::FsError,
+    id::InodeId,
+    service::{CauseSpace, DirectorySpace},
+};
 
 /// Lists the old contents by directory, from a fresh checkpoint.
 pub(crate) async fn directories(snapshots: &SnapshotState) -> Result<Vec<DirectorySpace>, FsError> {
     snapshots.checkpoint().await?;
     let reader = snapshots.reader.clone();
     let listed = threads::blocking(move || by_directory(&reader.stored()?));
+    Ok(listed.await.map_err(unavailable)??)
+}
+
+/// Lists the old rows by cause, from the checkpoint that [`directories`] has just written.
+pub(crate) async fn causes(snapshots: &SnapshotState) -> Result<Vec<CauseSpace>, FsError> {
+    let reader = snapshots.reader.clone();
+    let listed = threads::blocking(move || by_cause(&reader.stored()?));
     Ok(listed.await.map_err(unavailable)??)
 }
 

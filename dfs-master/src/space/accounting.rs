@@ -8,7 +8,7 @@ use super::{
 };
 use crate::sessions::{Footprint, Target};
 use dfs_meta::{
-    namespace::lookup,
+    namespace::{lookup, xattr},
     tables::{rows::InodeRow, txn::Rows},
 };
 use dfs_proto::{
@@ -170,7 +170,7 @@ impl SpaceState {
         }
     }
 
-    /// Delays a clone or rename until no grant needs its bytes. Both add bytes to a quota without a
+    /// Delays a clone, rename or attribute until no grant needs its bytes. They add bytes to a quota without a
     /// grant of their own.
     pub(crate) async fn await_transfer(
         &self,
@@ -190,6 +190,14 @@ impl SpaceState {
                 let bytes = source.map_or(0, |row| row.stored.min(row.size.saturating_sub(*from)));
                 self.await_quota(ticket, (None, *inode), bytes.min(*len))
                     .await
+            }
+            Change::SetXattr {
+                inode, name, value, ..
+            } if involves_quotas() => {
+                let present = xattr::total_bytes(&self.reader.view_tables(), *inode)?;
+                let free = xattr::FREE_BYTES.saturating_sub(present);
+                let bytes = ((name.len() + value.len()) as u64).saturating_sub(free);
+                self.await_quota(ticket, (None, *inode), bytes).await
             }
             Change::Rename {
                 parent,

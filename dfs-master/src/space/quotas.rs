@@ -2,11 +2,15 @@
 
 use super::{recount::count_at_once, state::SpaceState};
 use crate::leadership::paths;
-use dfs_meta::{command::Act, reader::QuotaRow};
+use dfs_meta::{
+    command::{Act, QuotaRuleChange},
+    quota::defaults,
+    reader::QuotaRow,
+};
 use dfs_proto::{
     error::FsError,
     id::InodeId,
-    service::{Occupancy, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
+    service::{Occupancy, QUOTAS_PER_ANSWER_MAX, QuotaOrigin, QuotaRule, QuotaStatus},
     view::Limits,
 };
 use std::cmp::Reverse;
@@ -66,15 +70,8 @@ pub(crate) async fn set(
     limits: Limits,
 ) -> Result<QuotaStatus, FsError> {
     let limits = Some(limits);
-    // Accepted writes are committed under the old limit; later ones need a grant under the new.
-    space.recall_all_space().await;
-    space
-        .sessions
-        .change_rule(Act::Quota { directory, limits })
-        .await?;
+    change(space, Act::Quota { directory, limits }).await?;
     tracing::info!(%directory, ?limits, "a quota was set");
-    count_at_once(space).await;
-    space.recall_all_space().await;
     let quotas = of(space, directory).await?;
     let own = quotas
         .into_iter()
@@ -83,16 +80,76 @@ pub(crate) async fn set(
     own.ok_or(FsError::NotFound)
 }
 
-/// Removes a quota. One that marks the subtree of a client only loses its limits.
+/// Removes a quota, or replaces it with the parent's default. One that marks the subtree of a client or
+/// has a default only loses its limits.
 pub(crate) async fn remove(space: &SpaceState, directory: InodeId) -> Result<(), FsError> {
-    let limits = space.trust.uses_subtree(directory).then(Limits::default);
-    space
-        .sessions
-        .change_rule(Act::Quota { directory, limits })
+    let is_mark = space.trust.uses_subtree(directory);
+    let has_rule =
+        space.scan(move |reader| Ok(defaults::concerns(&reader.view_tables(), directory)?));
+    if has_rule.await? {
+        change(
+            space,
+            Act::QuotaRule(directory, QuotaRuleChange::Reset { is_mark }),
+        )
         .await?;
+    } else {
+        let limits = is_mark.then(Limits::default);
+        space
+            .sessions
+            .change_rule(Act::Quota { directory, limits })
+            .await?;
+        count_at_once(space).await;
+    }
     tracing::info!(%directory, "a quota was removed");
-    count_at_once(space).await;
     Ok(())
+}
+
+/// Sets or removes the default quota of a directory's subdirectories.
+pub(crate) async fn set_default(
+    space: &SpaceState,
+    directory: InodeId,
+    each: Option<Limits>,
+) -> Result<(), FsError> {
+    let rule = space
+        .scan(move |reader| Ok(defaults::rule(&reader.view_tables(), directory)?))
+        .await?;
+    if each.or(rule.each).is_none() {
+        let why = "it has no default quota; `dfs quota list` shows which directories have";
+        return Err(FsError::Invalid(why.to_owned()));
+    }
+    space.log_level().await?;
+    change(
+        space,
+        Act::QuotaRule(directory, QuotaRuleChange::Each(each)),
+    )
+    .await?;
+    tracing::info!(%directory, ?each, "a default quota was changed");
+    // The directory may have a quota only for the sake of its default.
+    let is_idle = |own: &QuotaStatus| own.directory == directory && own.limits == Limits::default();
+    if each.is_none()
+        && rule.origin == QuotaOrigin::Own
+        && of(space, directory).await?.iter().any(is_idle)
+    {
+        remove(space, directory).await?;
+    }
+    Ok(())
+}
+
+/// Logs a change that may lower limits.
+async fn change(space: &SpaceState, act: Act) -> Result<(), FsError> {
+    // Accepted writes are committed under the old limit; later ones need a grant under the new.
+    space.recall_all_space().await;
+    space.sessions.change_rule(act).await?;
+    count_at_once(space).await;
+    space.recall_all_space().await;
+    Ok(())
+}
+
+/// A page of all quota rules.
+pub(crate) async fn rules(space: &SpaceState, after: InodeId) -> Result<Vec<QuotaRule>, FsError> {
+    space
+        .scan(move |reader| Ok(defaults::page(&reader.view_tables(), after, ROWS_PER_READ)?))
+        .await
 }
 
 /// The quotas that an inode is counted in, the nearest first.

@@ -20,7 +20,10 @@ const SHARE: Duration = Duration::from_secs(1);
 pub(crate) async fn count(space: &SpaceState) -> Result<(), FsError> {
     let _alone = space.counting.lock().await;
     if !paged::query(&space.reader, |reader| reader.is_counting()).await? {
-        *space.propagated.lock() = 0;
+        if std::mem::take(&mut *space.propagated.lock()) > 0 {
+            // Earlier grants ignore the limits that the steps have passed on.
+            space.with_grants(|grants| grants.recall(None, space.now()));
+        }
         return Ok(());
     }
     let until = space.now() + SHARE;

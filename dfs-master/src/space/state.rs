@@ -9,9 +9,14 @@ use crate::{
 };
 use dfs_host::report::Problem;
 use dfs_meta::tables::{key::all, txn::Rows};
-use dfs_proto::{error::FsError, id::InodeId, service::Alarm, session::Event};
+use dfs_proto::{
+    error::FsError,
+    id::{InodeId, SessionId},
+    service::Alarm,
+    session::Event,
+};
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 /// The space that is promised or held back.
 pub struct SpaceState {
@@ -27,8 +32,8 @@ pub struct SpaceState {
     pub(super) counting: tokio::sync::Mutex<()>,
     /// The entries to which quotas and policies were passed on, since none last awaited that.
     pub(super) propagated: Mutex<u64>,
-    /// The quotas below which sessions may be deferring changes.
-    pub(super) deferring: Mutex<BTreeSet<InodeId>>,
+    /// For each quota, the sessions that may be deferring changes below it, with their last admission.
+    pub(super) deferring: Mutex<BTreeMap<InodeId, BTreeMap<SessionId, Duration>>>,
     /// The reserve of the master's disk.
     pub reserve: Mutex<Reserve>,
 }

@@ -1,7 +1,10 @@
 //! Marks a subtree for limited clients, and guards its border against links and clones.
 
 use super::{recount::count_at_once, state::SpaceState};
-use dfs_meta::command::Act;
+use dfs_meta::{
+    command::{Act, QuotaRuleChange},
+    quota::defaults,
+};
 use dfs_proto::{
     change::{Change, Ticket},
     error::FsError,
@@ -26,6 +29,16 @@ impl SpaceState {
         let until = Instant::now() + MARK_WAIT;
         while Instant::now() < until {
             let quotas = self.scan(move |reader| reader.quotas_of(directory)).await?;
+            let is_unmarked = self.scan(move |reader| {
+                let view = reader.view_tables();
+                Ok(defaults::concerns(&view, directory)?
+                    && !defaults::rule(&view, directory)?.is_mark)
+            });
+            if is_unmarked.await? {
+                let mark = Act::QuotaRule(directory, QuotaRuleChange::Mark);
+                self.sessions.change_rule(mark).await?;
+                continue;
+            }
             match quotas.first().filter(|(own, _)| *own == directory) {
                 Some((_, row)) if row.counted.uncounted == 0 => return Ok(Some(directory)),
                 Some(_) => sleep(MARK_POLL).await,

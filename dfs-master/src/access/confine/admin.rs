@@ -1,9 +1,6 @@
 //! Checks and translates a limited client's requests to the admin service.
 
-use super::{
-    bounds::Bounds,
-    squash::{self, Need},
-};
+use super::{bounds::Bounds, squash::Need};
 use crate::leader::Leader;
 use bytes::Bytes;
 use dfs_proto::{
@@ -38,6 +35,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::DiskNotes {}
         | Call::OffsiteProgress {}
         | Call::Fleet {}
+        | Call::Remover { .. }
         | Call::Condition { .. } => Ok(()),
         // The request names no inode, and its path begins at the client's root.
         Call::Diff { .. } => Ok(()),
@@ -47,9 +45,13 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
             path.truncate(1);
             resolved.map(|attr| found = Some(attr))
         }
-        Call::List { inode, .. } | Call::Layout { inode, .. } => bounds.admit(inode, Need::Read),
+        Call::List { inode, .. } | Call::Layout { inode, .. } | Call::Holders { inode, .. } => {
+            bounds.admit(inode, Need::Read)
+        }
         Call::Target { inode } | Call::QuotasOf { inode } => bounds.admit(inode, Need::Stat),
-        Call::HistoryAs { subject, .. } => bounds.admit(&mut subject.directory, Need::Read),
+        Call::HistoryAs { subject, .. } | Call::Removals { subject, .. } => {
+            bounds.admit(&mut subject.directory, Need::Read)
+        }
         Call::Usage { request, .. } => bounds.admit(&mut request.directory, Need::Read),
         Call::UndoAs { request, .. } => bounds.admit(&mut request.subject.directory, Need::Write),
         Call::CloneTree { request, to, .. } => bounds
@@ -62,6 +64,8 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
             .and_then(|()| bounds.admit(&mut subject.directory, Need::Read)),
         Call::SetQuota { .. }
         | Call::RemoveQuota { .. }
+        | Call::SetDefaultQuota { .. }
+        | Call::QuotaRules { .. }
         | Call::Quotas { .. }
         | Call::SetPolicy { .. }
         | Call::Policies { .. }
@@ -69,6 +73,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::Occupancy {}
         | Call::Evictions {}
         | Call::SnapshotDirectories {}
+        | Call::SnapshotCauses {}
         | Call::SetSnapshotFloor { .. }
         | Call::SetExclusion { .. }
         | Call::Exclusions {}
@@ -97,6 +102,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::CheckTables { .. }
         | Call::Inspect { .. }
         | Call::Activity {}
+        | Call::Users {}
         | Call::TakeSnapshot {}
         | Call::SetRetention { .. }
         | Call::History { .. }
@@ -119,6 +125,7 @@ pub(crate) fn admit<'a>(
     use AdminRequest as Call;
     let bounds = Bounds { leader, rights };
     if let Call::HistoryAs { asker, .. }
+    | Call::Removals { asker, .. }
     | Call::UndoAs { asker, .. }
     | Call::ForgetAs { asker, .. }
     | Call::Erase { asker, .. }
@@ -158,8 +165,7 @@ pub(super) fn limit(bounds: Bounds<'_>, asker: &mut Asker) -> Result<(), FsError
     user.groups.truncate(GROUPS_MAX);
     if bounds.rights.squash {
         asker.is_privileged = false;
-        let ids = [&mut user.uid, &mut user.gid].into_iter();
-        ids.chain(&mut user.groups).for_each(squash::id);
+        user.squash();
     }
     Ok(())
 }

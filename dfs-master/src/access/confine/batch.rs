@@ -61,7 +61,8 @@ impl Bounds<'_> {
         self.check_writable()?;
         self.check_origin(session, late.origin)?;
         (late.below, late.squash) = (self.rights.below, self.rights.squash);
-        if self.admit(&mut late.home, Need::Write).is_err() {
+        // The top of a mount takes its conflicts, even if root owns it.
+        if self.admit(&mut late.home, Need::Search).is_err() {
             late.home = self.root();
         }
         let delivered = late.steps.len()

@@ -78,11 +78,13 @@ impl Reply<'_> {
             | To::Watch(_)
             | To::Distances(_)
             | To::EpochTimes(_)
+            | To::SquashesRoot(_)
             | To::Late(Ok(_))
             | To::ReportBad(_)
             | To::Committed(_)
             | To::Confirm(_)
             | To::DescribeMount(_)
+            | To::ReportUsers(_)
             | To::ShortenLeases(_) => {}
         }
     }

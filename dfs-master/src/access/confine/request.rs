@@ -60,9 +60,11 @@ impl Bounds<'_> {
             | Call::Committed { .. }
             | Call::Confirm { .. }
             | Call::DescribeMount { .. }
+            | Call::ReportUsers { .. }
             | Call::Pin { .. }
             | Call::Distances { .. }
             | Call::EpochTimes { .. }
+            | Call::SquashesRoot {}
             | Call::ShortenLeases { .. }
             | Call::Holdings { .. } => {
                 return Ok(None);
@@ -161,7 +163,9 @@ impl Bounds<'_> {
 
     /// Omits foreign inodes, and missing ones alike. Returns no subject.
     fn admit_watch(self, request: &mut Watch) -> Option<InodeId> {
-        request.root = self.root();
+        if self.admit(&mut request.root, Need::Stat).is_err() {
+            request.root = self.root();
+        }
         request.added.truncate(ADDED_MAX);
         request
             .added

@@ -1,14 +1,12 @@
 //! Root squash: the permissions of a client that may act as any user except root. Pure.
 //!
-//! A request does not prove its user, so only inodes that root owns can be protected.
+//! A request does not prove its user, so the master protects only root's inodes. Clients check the others.
 
 use dfs_proto::{
     attr::{AclKind, Attr, FileKind, SET_GROUP, SET_USER},
     error::FsError,
+    service::User,
 };
-
-/// The user and group that replace root, as in NFS.
-const SQUASHED_ID: u32 = 65534;
 
 const READ: u16 = 0o4;
 const WRITE: u16 = 0o2;
@@ -88,7 +86,7 @@ pub(super) fn is_privileged(name: &[u8]) -> bool {
 /// Replaces root's user or group id.
 pub(super) fn id(id: &mut u32) {
     if *id == 0 {
-        *id = SQUASHED_ID;
+        *id = User::NOBODY;
     }
 }
 

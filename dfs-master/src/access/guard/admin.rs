@@ -36,6 +36,22 @@ fn reduce_to_health(reply: &mut AdminResponse) {
     }
 }
 
+fn is_past(request: &AdminRequest) -> bool {
+    matches!(
+        request,
+        AdminRequest::Undo { .. }
+            | AdminRequest::HistoryAs { .. }
+            | AdminRequest::Removals { .. }
+            | AdminRequest::UndoAs { .. }
+            | AdminRequest::ForgetAs { .. }
+            | AdminRequest::Erase { .. }
+            | AdminRequest::Usage { .. }
+            | AdminRequest::PollErase { .. }
+            | AdminRequest::Diff { .. }
+            | AdminRequest::CloneTree { .. }
+    )
+}
+
 impl Guard {
     /// Whether the request is within a client's right to manage its subtree.
     fn manages(&self, request: &AdminRequest) -> bool {
@@ -100,18 +116,7 @@ impl Serve for Guarded<AdminService> {
         }
         // A caller on the socket may do everything, unless it names an identity with another root.
         // The past is read and changed only within the rights of the named identity.
-        let is_past = matches!(
-            request,
-            AdminRequest::Undo { .. }
-                | AdminRequest::HistoryAs { .. }
-                | AdminRequest::UndoAs { .. }
-                | AdminRequest::ForgetAs { .. }
-                | AdminRequest::Erase { .. }
-                | AdminRequest::Usage { .. }
-                | AdminRequest::PollErase { .. }
-                | AdminRequest::Diff { .. }
-                | AdminRequest::CloneTree { .. }
-        );
+        let is_past = is_past(&request);
         let rights = (!manages).then(|| guard.access.rights());
         let rights =
             rights.filter(|rights| guard.is_certified() || is_past || rights.below.is_some());
@@ -132,6 +137,11 @@ impl Serve for Guarded<AdminService> {
             AdminRequest::Inspect { minion } => Some(minion),
             _ => None,
         };
+        let administrator = guard.identity(Role::Admin).or(guard.identity(Role::Master));
+        let sees_all = !guard.is_certified() || administrator.is_some();
+        if let AdminRequest::Holders { is_detailed, .. } = &mut request {
+            *is_detailed &= sees_all && confined.is_none();
+        }
         let audited = audited::audited(&request);
         let mut reply = service.serve().serve(context, request).await?;
         if let Some((action, detail)) = audited.filter(|_| audited::took_effect(&reply))
@@ -149,8 +159,10 @@ impl Serve for Guarded<AdminService> {
         if let Some(confined) = confined {
             confined.translate(&mut reply);
         }
-        let sees_all = guard.identity(Role::Admin).or(guard.identity(Role::Master));
-        if guard.is_certified() && sees_all.is_none() {
+        if let AdminResponse::Holders(Ok(holders)) = &mut reply {
+            holders.is_read_only = guard.access.rights().read_only;
+        }
+        if !sees_all {
             reduce_to_health(&mut reply);
         }
         Ok(reply)

@@ -46,7 +46,10 @@ impl Serve for Guarded<MasterService> {
             if let Err(error) = guard.check_session(session).await {
                 return Ok(request.refuse(error));
             }
-            metrics.calls.add(session, verb.name());
+            // A report of the load is no part of it.
+            if !matches!(request, MasterRequest::ReportUsers { .. }) {
+                metrics.calls.add(session, verb.name());
+            }
         }
         let interrupted =
             |error: FsError| ServerError::new(io::ErrorKind::Interrupted, error.to_string());
@@ -54,6 +57,15 @@ impl Serve for Guarded<MasterService> {
             .await
             .map_err(interrupted)?;
         let rights = guard.access.rights();
+        if let (MasterRequest::SquashesRoot {}, true) = (&request, rights.squash)
+            && let Some(client) = guard.identity(Role::Client)
+        {
+            let is_lenient =
+                dfs_meta::identity::is_lenient(&guard.leader.reader.view_tables(), client);
+            return Ok(MasterResponse::SquashesRoot(
+                is_lenient.map(|is| !is).map_err(FsError::from),
+            ));
+        }
         let confined = match confine::admit_master(&guard.leader, rights, &mut request) {
             Ok(confined) => confined,
             Err(error) => return Ok(request.refuse(error)),

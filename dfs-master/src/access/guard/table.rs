@@ -80,7 +80,7 @@ permit! { MasterRequest, MasterResponse,
         OpenSession, Events, Committed, Change, Lookup, Parent, Getattr, View, Claim, GrantSpace,
         Locate, Unsynced, Readdir, Readlink, Getxattr, Listxattr, Statfs, ReportBad, TestLock,
         AwaitLock, Batch, ShortenLeases, Acquire, Holdings, Late, Confirm, DescribeMount, Past, Pin,
-        Watch, Survey, Distances, EpochTimes,
+        Watch, Survey, Distances, EpochTimes, ReportUsers, SquashesRoot,
     ],
 }
 
@@ -95,13 +95,14 @@ permit! { AdminRequest, AdminResponse,
         PathsOf, Heal, Compare, CheckTables, Backup, Inspect, Activity, TakeSnapshot, SetRetention, Forget,
     ],
     [OPEN, ADMIN, CLIENT] => [SnapshotSpace, Occupancy, Evictions, Exclusions, Masters, MastersBehind],
-    [OPEN, ADMIN] => [SnapshotDirectories, SetSnapshotFloor, SetExclusion, Lead, RemoveMaster],
+    [OPEN, ADMIN] => [SnapshotDirectories, SnapshotCauses, SetSnapshotFloor, SetExclusion, Lead, RemoveMaster],
     [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances, DiskNotes, OffsiteProgress],
+    [OPEN, ADMIN] => [SetDefaultQuota, QuotaRules],
     [OPEN, ADMIN, MINION] => [Leave, LastCopies],
     [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
     [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],
-    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules, Usage, Diff, PollErase],
-    [OPEN, ADMIN] => [SetCold, Propagated, OffsiteDetails],
+    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules, Usage, Diff, PollErase, Holders, Removals, Remover],
+    [OPEN, ADMIN] => [SetCold, Propagated, OffsiteDetails, Users],
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.

@@ -11,6 +11,7 @@ use dfs_meta::{
     blocks::extents,
     command::{Act, Outcome},
     namespace::{directory, lookup, readdir::readdir},
+    quota::defaults,
     tables::{
         rows::{InodeRow, OpenRow},
         txn::{Rows, View},
@@ -47,6 +48,9 @@ impl Leader {
             .or(Err(FsError::NotPermitted))?;
         let since = self.now().saturating_sub(RESUME_AFTER);
         let quota = self.space.quota_of(request.directory)?;
+        if let Some(quota) = quota.filter(|_| changes) {
+            self.space.make_margin(session, quota).await?;
+        }
         let mut chosen = Vec::new();
         if !self.reader.has_answered(ticket)? && self.may_acquire(session, changes, quota)? {
             chosen = self.choose(session, request).await?;
@@ -151,7 +155,7 @@ impl Leader {
             return Ok(is_settled);
         }
         Ok(self.may_defer(session)?
-            && quota.map_or(Ok(true), |quota| self.space.admits_deferral(quota))?)
+            && quota.map_or(Ok(true), |quota| self.space.admits_deferral(session, quota))?)
     }
 
     /// Logs the opens. Returns the open inodes, and whether this attempt has chosen them.
@@ -221,6 +225,8 @@ impl Reply<'_> {
         let may_write = self.request.intent == Intent::Change
             && open.is_some_and(|open| open.deferring)
             && (row.opens, row.quota) == (1, self.quota)
+            // A mount cannot predict the default quota of a new subdirectory.
+            && (row.quota != Some(inode) || defaults::of(view, inode)?.is_none())
             && extents::unsynced(view, &row.unsynced)?.is_empty();
         let mut leases = self.leader.sessions.leases.lock();
         let leased = self.may_lease && row.links > 0 && leases.try_grant(session, inode, now);

@@ -116,7 +116,7 @@ async fn a_checkpoint_purges_the_log_and_survives_a_restart() {
     for sequence in 1..=60 {
         let set = Change::SetXattr {
             inode: InodeId::ROOT,
-            name: format!("user.{sequence}").into_bytes().into(),
+            name: format!("user.{}", sequence / 4).into_bytes().into(),
             value: vec![7u8; 60_000].into(),
             kill_set_group: false,
             mode: XattrMode::Any,
@@ -140,7 +140,7 @@ async fn a_checkpoint_purges_the_log_and_survives_a_restart() {
     world.disk.crash(Crash::PowerAtWorst);
     let leader = world.lead().await;
     let names = leader.reader.listxattr(InodeId::ROOT).expect("there");
-    assert_eq!(names.answer.len(), 60);
+    assert_eq!(names.answer.len(), 16);
 }
 
 #[tokio::test]

@@ -1,0 +1,117 @@
+//! Finds the machines that lock a file or hold it open, for `dfs why`.
+//!
+//! Unlike a lock request, the inquiry takes no lock or lease from a silent session.
+
+use super::{state::Sessions, table::Heard};
+use crate::paged;
+use dfs_meta::{
+    quota::{account, query},
+    reader::Reader,
+    tables::{
+        rows::{InodeRow, QuotaRow},
+        txn::Rows,
+    },
+};
+use dfs_proto::{
+    error::FsError,
+    id::{InodeId, SessionId},
+    service::Holders,
+    session::LockKind,
+};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::timeout;
+
+/// The wait for delegated locks. After it, the reply is marked as unconfirmed.
+const SHARE_WAIT: Duration = Duration::from_secs(5);
+/// The open inodes that one view of the tables examines.
+const STEP_INODES: usize = 1024;
+
+/// Returns the holders of an inode, or only the flags.
+pub(crate) async fn holders(
+    sessions: &Sessions,
+    inode: InodeId,
+    is_detailed: bool,
+) -> Result<Holders, FsError> {
+    let is_locked = move |reader: &Reader| Ok(!reader.locks(inode)?.is_empty());
+    let mut found = Holders::default();
+    if paged::query(&sessions.reader, is_locked).await? {
+        for (_, writer, _, event) in sessions.ask_to_share(SessionId(0), &[inode]) {
+            let heard = sessions.table.lock().heard(writer, event, sessions.now());
+            found.is_unconfirmed = match heard {
+                Heard::Yes => false,
+                Heard::Silent => true,
+                Heard::NotYet(mut last, _) => {
+                    let shared = last.wait_for(|last| *last >= event);
+                    timeout(SHARE_WAIT, shared).await.is_err()
+                }
+            };
+        }
+        found.is_locked = paged::query(&sessions.reader, is_locked).await?;
+    }
+    if !is_detailed {
+        return Ok(found);
+    }
+    found.waiting = sessions.wait_queues.lock().before(inode, None).count() as u64;
+    paged::aside(&sessions.reader, move |reader| {
+        detailed(reader, inode, found)
+    })
+    .await?
+}
+
+fn detailed(reader: &Reader, inode: InodeId, mut found: Holders) -> Result<Holders, FsError> {
+    let quotas = query::of(&reader.view_tables(), inode)?;
+    let full = quotas.iter().find(|(_, row)| is_full(row));
+    let quota = full.or(quotas.first().filter(|(own, _)| *own == inode));
+    let (locks, mut counted) = (reader.locks(inode)?, BTreeSet::new());
+    let sessions = reader.sessions(SessionId(0), usize::MAX)?;
+    for (session, row) in sessions.iter().filter(|(_, row)| !row.ended) {
+        for lock in locks.iter().filter(|lock| lock.owner.session == *session) {
+            let key = (lock.kind == LockKind::Exclusive, row.host.clone());
+            let processes = found.locks.entry(key).or_default();
+            processes.extend((lock.pid != 0).then_some(lock.pid));
+        }
+        if reader.holds(*session, inode)? {
+            found.open.insert(row.host.clone());
+        }
+        let Some((quota, _)) = quota else { continue };
+        for (file, bytes) in removed(reader, *session, *quota)? {
+            if counted.insert((&row.host, file)) {
+                let sum = found.removed.entry(row.host.clone()).or_default();
+                *sum = (sum.0 + 1, sum.1.saturating_add(bytes));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn is_full(
+    QuotaRow {
+        limits, counted, ..
+    }: &QuotaRow,
+) -> bool {
+    limits.bytes.is_some_and(|limit| counted.bytes >= limit)
+        || limits.inodes.is_some_and(|limit| counted.inodes >= limit)
+}
+
+/// The removed files of a quota that a session holds open, with their bytes.
+fn removed(
+    reader: &Reader,
+    session: SessionId,
+    quota: InodeId,
+) -> Result<Vec<(InodeId, u64)>, FsError> {
+    let (mut files, mut next) = (Vec::new(), Some(InodeId(0)));
+    while let Some(after) = next {
+        let page = reader.opens(session, after, STEP_INODES)?;
+        next = page.last().copied();
+        let view = reader.view_tables();
+        for file in page {
+            if let Some(row) = view.row::<InodeRow>(file)?
+                && row.links == 0
+                && account::is_within(&view, row.quota, quota)?
+            {
+                files.push((file, row.stored));
+            }
+        }
+    }
+    Ok(files)
+}

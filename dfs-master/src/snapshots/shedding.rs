@@ -1,0 +1,146 @@
+//! Evicts old rows from the masters: those of a quota beyond its bound, and the largest cause's on a full disk.
+
+use super::state::SnapshotState;
+use crate::space::{Room, is_full_alone};
+use dfs_meta::{
+    history::space::{Census, SpaceChange},
+    tables::{
+        key::all,
+        level::{self, Level},
+        txn::Rows,
+    },
+};
+use dfs_proto::{error::FsError, id::InodeId, service::EvictionCause};
+use std::{collections::BTreeSet, time::Duration};
+
+/// The most steps of a scan in one tick.
+const STEPS_MAX: usize = 256;
+/// The least pause after a census.
+const REST_MIN: Duration = Duration::from_secs(1);
+/// While the disk has room, the pause is this multiple of the census's duration.
+const REST_FACTOR: u32 = 10;
+/// A census of more bytes is repeated only once the tables have grown by a sixteenth of them, or after [`TERM`].
+const LARGE_BYTES: u64 = 64 << 20;
+const TERM: Duration = Duration::from_secs(3600);
+
+/// The census in progress, and the facts that decide the start of the next.
+#[derive(Debug, Default)]
+pub(super) struct Shedder {
+    census: Option<Box<Census>>,
+    /// The causes whose cuts are recorded.
+    recorded: BTreeSet<InodeId>,
+    /// The start and the end of the last measurement, and the applied log index at its start.
+    began: Duration,
+    ended: Duration,
+    applied: u64,
+    /// The size of the tables that outdates it.
+    outdated_bytes: u64,
+    /// Whether no single cause can pay for the full disk, so that whole snapshots must expire.
+    pub(super) lacks_payer: bool,
+}
+
+impl Shedder {
+    /// Runs one tick's share, and begins no step after `until`.
+    pub(super) async fn step(
+        &mut self,
+        snapshots: &SnapshotState,
+        until: Duration,
+    ) -> Result<(), FsError> {
+        if !level::has(&snapshots.reader.view_tables(), Level::SHEDDING)? {
+            self.lacks_payer = true;
+            return Ok(());
+        }
+        let is_short = snapshots.is_master_low()? && !is_full_alone(&snapshots.space)?;
+        let tables = Room::of(&snapshots.host).unwrap_or_default().used();
+        self.lacks_payer &= is_short;
+        if self.census.is_none() && self.is_due(snapshots, is_short, tables) {
+            (self.began, self.applied) = (snapshots.now(), snapshots.reader.applied());
+            let begun = snapshots.scan(move |reader| {
+                let view = reader.view_tables();
+                let is_needed = is_short || view.any(all::quotas().prefix())?;
+                Ok(is_needed.then(|| Census::new(&view)).transpose()?)
+            });
+            self.census = begun.await?.map(Box::new);
+        }
+        for _ in 0..STEPS_MAX {
+            match self.census.take() {
+                None => break,
+                Some(census) if census.cuts.is_empty() => {
+                    self.measure(snapshots, census, is_short, tables).await?
+                }
+                Some(census) => self.shed(snapshots, census, is_short).await?,
+            }
+            if snapshots.now() >= until {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_due(&self, snapshots: &SnapshotState, is_short: bool, tables: u64) -> bool {
+        let rested = snapshots.now().saturating_sub(self.ended);
+        let is_outdated = self.applied != snapshots.reader.applied()
+            && rested >= self.ended.saturating_sub(self.began) * REST_FACTOR
+            && (is_short || tables >= self.outdated_bytes || rested >= TERM);
+        rested >= REST_MIN && (is_outdated || is_short && !self.lacks_payer)
+    }
+
+    async fn measure(
+        &mut self,
+        snapshots: &SnapshotState,
+        mut census: Box<Census>,
+        is_short: bool,
+        tables: u64,
+    ) -> Result<(), FsError> {
+        let measured = snapshots.scan(move |reader| {
+            census.measure(&reader.view_tables())?;
+            Ok(census)
+        });
+        let mut census = measured.await?;
+        if !census.is_scanning() {
+            census.cut_quotas();
+            self.lacks_payer = is_short && !census.cut_largest(tables);
+            (self.ended, self.recorded) = (snapshots.now(), BTreeSet::new());
+            self.outdated_bytes = match census.bytes > LARGE_BYTES && census.cuts.is_empty() {
+                true => tables + census.bytes / 16,
+                false => 0,
+            };
+        }
+        self.census = (census.is_scanning() || !census.cuts.is_empty()).then_some(census);
+        Ok(())
+    }
+
+    async fn shed(
+        &mut self,
+        snapshots: &SnapshotState,
+        mut census: Box<Census>,
+        is_short: bool,
+    ) -> Result<(), FsError> {
+        let found = snapshots.scan(move |reader| Ok((census.shed(&reader.view_tables())?, census)));
+        let ((shed, causes), census) = found.await?;
+        for inode in causes {
+            if self.recorded.insert(inode) {
+                let cut = &census.cuts[&inode];
+                let cause = cut.quota.map_or(EvictionCause::Space, EvictionCause::Quota);
+                let files = if cut.quota == Some(inode) {
+                    cut.states.max(1)
+                } else {
+                    1
+                };
+                snapshots
+                    .record_eviction(cause, inode, files, cut.bytes)
+                    .await?;
+            }
+        }
+        if !shed.deleted.is_empty() {
+            snapshots.change_space(SpaceChange::Shed(shed)).await?;
+        }
+        if census.is_scanning() {
+            self.census = Some(census);
+        } else if is_short {
+            // Only a checkpoint shows the freed pages. Without it, the cause would pay twice.
+            snapshots.checkpoint().await?;
+        }
+        Ok(())
+    }
+}
