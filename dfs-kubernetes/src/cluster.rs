@@ -53,9 +53,11 @@ pub(crate) fn filesystem(identity: &Path) -> Option<String> {
 
 /// Connects to a service of the leader among these masters.
 pub(crate) async fn reach<C: Client>(addresses: &[String], keyring: &Keyring) -> Result<C, Error> {
-    let addresses = addresses
-        .iter()
-        .map(|at| at.parse().or_else(|why| refuse(format!("{why}"))));
+    let addresses = addresses.iter().map(|at| {
+        dfs_proto::mount::with_ports(at)
+            .parse()
+            .or_else(|why| refuse(format!("{why}")))
+    });
     let pool = PoolSettings {
         keyring: keyring.clone(),
         ..PoolSettings::default()

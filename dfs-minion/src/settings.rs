@@ -5,8 +5,8 @@ use dfs_host::{
     logs::LogSettings,
     monitor::MetricsAddress,
     settings::{
-        Finding, parse_address, parse_bytes, parse_listen, parse_name, parse_path, parse_period,
-        parse_socket,
+        Finding, parse_address, parse_bytes, parse_listen, parse_master, parse_name, parse_path,
+        parse_period, parse_rate, parse_socket,
     },
 };
 use std::{path::PathBuf, time::Duration};
@@ -20,7 +20,7 @@ pub struct Settings {
     pub data: Vec<PathBuf>,
 
     /// Addresses of the masters, separated by commas
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400", value_parser = parse_address)]
+    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400", value_parser = parse_master)]
     pub master: Vec<String>,
 
     /// Where to listen: HOST:PORT (port 0 picks a free one) or unix:PATH
@@ -66,7 +66,7 @@ pub struct Settings {
 
     /// Most bytes per second for re-replication, scrubbing and other background work [default: a
     /// share of each disk and of the network]
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     pub background_rate: Option<u64>,
 
     /// Period in which every block is read and verified once

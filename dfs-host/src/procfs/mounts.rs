@@ -1,5 +1,6 @@
 //! Parses the mount table (proc_pid_mountinfo(5)). Reading it never accesses a mount.
 
+use dfs_proto::mount::{masters_of, split_source, with_ports};
 use std::{
     ffi::OsString,
     io,
@@ -34,6 +35,19 @@ pub struct Mount {
 }
 
 impl Mount {
+    /// The subdirectory that the source of a dfs mount names.
+    pub fn subdir(&self) -> Option<PathBuf> {
+        let path = PathBuf::from_iter(Path::new(split_source(&masters_of(&self.source)).1?));
+        path.parent().is_some().then_some(path)
+    }
+
+    /// The path in dfs that the mount point shows.
+    pub fn top(&self) -> PathBuf {
+        let mut top = self.subdir().unwrap_or_else(|| "/".into());
+        top.extend(self.root.iter().skip(1));
+        top
+    }
+
     /// Returns the fusectl directory of a FUSE mount.
     pub fn connection(&self) -> PathBuf {
         let minor = self.device.rsplit(':').next().unwrap_or_default();
@@ -66,7 +80,7 @@ fn mount(line: &[u8]) -> Option<Mount> {
         point: unescaped(fields.get(4)?).into(),
         device: String::from_utf8_lossy(fields.get(2)?).into_owned(),
         root: unescaped(fields.get(3)?).into(),
-        master: ours.map(dfs_proto::mount::masters_of),
+        master: ours.map(|source| with_ports(split_source(&masters_of(source)).0)),
         fstype: String::from_utf8_lossy(kind).into_owned(),
         source: source.to_string_lossy().into_owned(),
         options: String::from_utf8_lossy(fields.get(5)?).into_owned(),

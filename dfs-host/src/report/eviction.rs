@@ -11,6 +11,10 @@ pub fn evicted(eviction: &Eviction) -> String {
         Ok(path) if !path.contains(char::is_control) => path.to_owned(),
         _ => eviction.path.escape_ascii().to_string(),
     };
+    let size = show_bytes(eviction.bytes);
+    if eviction.cause == EvictionCause::Quota(eviction.largest) {
+        return format!("{size} of old metadata below {largest}");
+    }
     let others = match eviction.files {
         0 | 1 => String::new(),
         files => format!(" and {}", count(files - 1, "smaller file")),
@@ -19,6 +23,5 @@ pub fn evicted(eviction: &Eviction) -> String {
         EvictionCause::Space => "for space".to_owned(),
         EvictionCause::Quota(directory) => format!("for the quota of inode {directory}"),
     };
-    let size = show_bytes(eviction.bytes);
     format!("{size} of {largest}{others}, {cause}")
 }

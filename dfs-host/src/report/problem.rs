@@ -434,6 +434,10 @@ problems! {
         format!("The mount {point} on {host} reported a crash {} ago.", span(age_ms)),
         format!("See its log, and check that machine's memory. Then run {}.", clear(&host)),
     ).about_mount(&host, &point);
+    MountStale MOUNT_STALE "mount_stale" { host: String, point: String } => say(
+        format!("The directory of the mount {point} on {host} was removed or moved."),
+        "Undo its removal, or move it back; `sudo dfs mounts` there shows its path. Otherwise unmount it, and correct its source.",
+    ).about_mount(&host, &point);
     MountUnsent MOUNT_UNSENT "mount_unsent" { host: String, point: String } => say(
         format!("The mount {point} on {host} holds changes that it cannot send."),
         "Keep that machine running, and see `sudo dfs mounts` there. Its mount's log names the obstacle, such as a lack of space or a broken link.",

@@ -128,6 +128,7 @@ fn fill<T: Parser>(
             continue;
         }
         findings.extend(relative(&arg, &setting));
+        findings.extend(minutes(&arg, &setting));
         origins.insert(setting.key, setting.origin);
         let values = setting.values.into_iter().map(leaked);
         command = command.mut_arg(arg.get_id(), |arg| {
@@ -149,6 +150,15 @@ fn fill<T: Parser>(
         origins,
         findings,
     })
+}
+
+/// Warns of `M` in a setting whose default is in days. Earlier versions have accepted it.
+fn minutes(arg: &Arg, setting: &Setting) -> Option<Finding> {
+    let default = arg.get_default_values().first()?.to_str()?;
+    default.strip_suffix('d')?.parse::<u32>().ok()?;
+    let why = super::units::mistaken_for_months(setting.values.last()?, 12.0)?;
+    let problem = format!("this counts as minutes. {why}");
+    Some(Finding::warning(&[&setting.key], problem))
 }
 
 /// Gives each setting its environment variable, and adds `--config` and `--check-config`.

@@ -45,6 +45,12 @@ impl Finding {
         })
     }
 
+    /// Names the part of a list that the finding concerns.
+    pub fn of(self, part: &str) -> Finding {
+        let problem = format!("{part}: {}", self.problem);
+        Finding { problem, ..self }
+    }
+
     /// The message, preceded by the origin of each key involved.
     pub(super) fn message(&self, origins: &Origins) -> String {
         let place = |key: &String| Some(format!("{}: {key}: ", origins.get(key)?));

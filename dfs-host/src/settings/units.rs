@@ -36,7 +36,13 @@ const BYTES: Units = &[
     ("mib", 1 << 20),
     ("gib", 1 << 30),
     ("tib", 1 << 40),
+    ("ki", 1 << 10),
+    ("mi", 1 << 20),
+    ("gi", 1 << 30),
+    ("ti", 1 << 40),
 ];
+
+const DAY: u64 = 86_400_000_000_000;
 
 const NANOS: Units = &[
     ("ns", 1),
@@ -44,10 +50,20 @@ const NANOS: Units = &[
     ("ms", 1_000_000),
     ("", 1_000_000_000),
     ("s", 1_000_000_000),
+    ("sec", 1_000_000_000),
+    ("second", 1_000_000_000),
     ("m", 60_000_000_000),
     ("min", 60_000_000_000),
+    ("minute", 60_000_000_000),
     ("h", 3_600_000_000_000),
-    ("d", 86_400_000_000_000),
+    ("hour", 3_600_000_000_000),
+    ("d", DAY),
+    ("day", DAY),
+    ("w", 7 * DAY),
+    ("week", 7 * DAY),
+    ("month", 30 * DAY),
+    ("y", 365 * DAY),
+    ("year", 365 * DAY),
 ];
 
 /// Bytes: `4096`, `64KiB` or `64k` (both 65,536), `1.5GB` (1,500,000,000). Case does not matter.
@@ -60,9 +76,29 @@ pub fn parse_bytes(text: &str) -> Result<u64, UnitError> {
     )
 }
 
-/// A duration: `75s` or `75`, `250ms`, `1.5h`.
+/// Bytes per second: a size, with or without `/s`.
+pub fn parse_rate(text: &str) -> Result<u64, UnitError> {
+    parse_bytes(text.trim().trim_end_matches("/s"))
+}
+
+/// A duration: `75s` or `75`, `250ms`, `1.5h`, `30 days`. A month has 30 days, and a year 365.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
-    parse(text, NANOS, "75s", "ns, us, ms, s, min, h, d").map(Duration::from_nanos)
+    let is_plural = |rest: &&str| {
+        let unit = rest.trim_start_matches(|c: char| !c.is_alphabetic());
+        unit.len() > 2
+    };
+    let text = text.trim_end();
+    let singular = text.strip_suffix(['s', 'S']).filter(is_plural);
+    let names = "ns, us, ms, s, min, h, d, w, months, y";
+    parse(singular.unwrap_or(text), NANOS, "75s", names).map(Duration::from_nanos)
+}
+
+/// The remedy for a time such as `6M`, which is minutes but could mean up to `most` months.
+pub fn mistaken_for_months(text: &str, most: f64) -> Option<String> {
+    let number = text.trim().strip_suffix('M')?.trim();
+    let is_plausible = number.parse().is_ok_and(|n: f64| n > 0.0 && n <= most);
+    is_plausible
+        .then(|| format!("M could mean minutes or months; write {number}min or {number}months"))
 }
 
 fn parse(
@@ -143,6 +179,7 @@ mod tests {
             ("256MiB", 256 << 20),
             ("256 mib", 256 << 20),
             ("64k", 65536),
+            ("50Gi", 50 << 30),
             ("1.5GB", 1_500_000_000),
             ("0.5KiB", 512),
             ("16777215TiB", 16_777_215 << 40),
@@ -158,12 +195,32 @@ mod tests {
             ("75", 75_000),
             ("250ms", 250),
             ("1.5h", 5_400_000),
+            ("5M", 300_000),
+            ("2 mins", 120_000),
+            ("30 days", 30 * 86_400_000),
+            ("2w", 14 * 86_400_000),
+            ("6 Months", 180 * 86_400_000),
+            ("1y", 365 * 86_400_000),
         ] {
             assert_eq!(
                 parse_duration(text),
                 Ok(Duration::from_millis(ms)),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn a_rate_may_name_its_second() {
+        assert_eq!(parse_rate("50MB/s"), parse_bytes("50MB"));
+        assert!(parse_bytes("50MB/s").is_err());
+    }
+
+    #[test]
+    fn only_a_plausible_number_with_a_capital_could_mean_months() {
+        assert!(mistaken_for_months(" 6 M", 12.0).is_some_and(|why| why.contains("6months")));
+        for plain in ["6m", "6MIN", "30M", "0M", "M"] {
+            assert_eq!(mistaken_for_months(plain, 12.0), None, "{plain}");
         }
     }
 

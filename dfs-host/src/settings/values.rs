@@ -2,7 +2,7 @@
 //!
 //! Each parser trims its input. An error states the cause and the remedy; the loader adds the key.
 
-use super::units::parse_duration;
+use super::units::{mistaken_for_months, parse_duration};
 use dfs_proto::wire::Address;
 use std::{
     path::{Path, PathBuf},
@@ -68,6 +68,11 @@ pub fn parse_listen(text: &str) -> Result<String, String> {
     }
 }
 
+/// The address of a master. The port is optional.
+pub fn parse_master(text: &str) -> Result<String, String> {
+    parse_address(&dfs_proto::mount::with_ports(text))
+}
+
 /// An address to connect to.
 pub fn parse_address(text: &str) -> Result<String, String> {
     let address = parse_listen(text)?;
@@ -87,6 +92,11 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
 /// A duration of at least one second.
 pub fn parse_period(text: &str) -> Result<Duration, String> {
     at_least(text, Duration::from_secs(1))
+}
+
+/// The interval between backups. Up to a year, it may not be written with `M`.
+pub fn parse_interval(text: &str) -> Result<Duration, String> {
+    mistaken_for_months(text, 12.0).map_or_else(|| parse_period(text), Err)
 }
 
 fn at_least(text: &str, least: Duration) -> Result<Duration, String> {
