@@ -3,21 +3,43 @@
 //! Errors are recorded on the file and reported once per handle. A timed-out wait is returned only
 //! to its caller, because the write-back continues.
 
-use super::state::File;
+use super::state::{File, State};
 use crate::{error::Error, write::Charge};
 use dfs_host::task;
 use dfs_proto::time::Timestamp;
 use futures::future::join_all;
 use std::sync::Arc;
 
+/// A shorter gap before a write at the end of a file is stored as zeros, as in a block of a local disk.
+/// Each such hole would cost an extent, and `rsync -S` leaves one in most pages of a database.
+const GAP_BYTES_MIN: u64 = 4096;
+/// A longer write is worth an extent of its own.
+const PADDED_BYTES_MAX: usize = 64 << 10;
+
 impl File {
+    /// Reserves space and budget for the zeros between the end of the file and a write, if that gap is
+    /// short. Never waits. The caller holds the write lease, so no other client has written there.
+    fn reserve_gap(&self, state: &mut State, offset: u64, len: usize) -> Option<u32> {
+        let gap = offset.checked_sub(state.size())?;
+        let is_short = (1..GAP_BYTES_MIN).contains(&gap) && (1..=PADDED_BYTES_MAX).contains(&len);
+        if !is_short || state.committed.stale {
+            return None;
+        }
+        let charge = self.core.grants.try_charge(state.account.as_ref()?, gap)?;
+        let gap = u32::try_from(gap).ok()?;
+        self.core
+            .try_room(gap)
+            .then(|| state.buffer.charge(charge))?;
+        Some(gap)
+    }
+
     /// Buffers a write and returns its offset. Returns `None` if `claimed` is set and the write
     /// lease is missing, or if earlier writes are in the backlog. The caller has reserved dirty-byte budget;
     /// this releases any unused part.
     pub(crate) fn put(
         self: &Arc<Self>,
         offset: Option<u64>,
-        mut data: &[u8],
+        data: &[u8],
         kill_privileges: bool,
         claimed: bool,
         charge: &mut Option<Charge>,
@@ -37,7 +59,13 @@ impl File {
                 false => Ok(None),
             };
         }
-        let offset = offset.unwrap_or_else(|| state.size());
+        let place = offset.unwrap_or_else(|| state.size());
+        let padded: Vec<u8>;
+        let (mut offset, mut data) = (place, data);
+        if claimed && let Some(gap) = self.reserve_gap(&mut state, place, data.len()) {
+            padded = [&vec![0; gap as usize], data].concat();
+            (offset, data) = (place - u64::from(gap), &padded);
+        }
         if !claimed
             && state.was_passed
             && state.has_write_lease()
@@ -82,7 +110,7 @@ impl File {
         if starts_write_back {
             self.kick();
         }
-        Ok(Some(offset))
+        Ok(Some(place))
     }
 
     /// Starts write-back once the file's dirty data has aged.

@@ -248,6 +248,11 @@ impl WriteBuffer {
         self.dirty.touches(range) || self.batches.iter().any(touched)
     }
 
+    /// Holds granted space until the dirty data is committed.
+    pub(crate) fn charge(&mut self, charge: Charge) {
+        charge.add_to(&mut self.charges);
+    }
+
     /// Adds a write to the dirty data.
     pub(crate) fn put(
         &mut self,
@@ -258,7 +263,7 @@ impl WriteBuffer {
         charge: Option<Charge>,
     ) -> Put {
         if let Some(charge) = charge {
-            charge.add_to(&mut self.charges);
+            self.charge(charge);
         }
         let before = self.dirty.bytes();
         let grown = self.dirty.write(offset, data);
