@@ -169,6 +169,11 @@ impl Dfs {
             .get_or_init(|| DiskCache::start(self.core.master.clone(), folder, bytes));
     }
 
+    /// The state of the cache of [`Dfs::cache_on_disk`].
+    pub fn disk_cache(&self) -> Option<dfs_proto::mount::DiskCacheReport> {
+        self.core.fetcher.disk.get().map(DiskCache::report)
+    }
+
     /// The bytes that a cache holder should read ahead. Across a network, a seek wastes twice as many.
     pub fn read_ahead_bytes(&self) -> u64 {
         match self.core.minions.are_remote() {

@@ -13,6 +13,7 @@ use crate::{
     listing::OpenDirectory,
     metrics::{Metrics, Verb},
     retries::{Retries, detours::Detours},
+    top,
 };
 use dfs_client::{Call, Error, Program, Settings};
 use dfs_host::{
@@ -20,7 +21,7 @@ use dfs_host::{
     monitor::Operation,
     task,
 };
-use dfs_proto::{error::FsError, id::InodeId};
+use dfs_proto::error::FsError;
 use fuser::Errno;
 use futures::{FutureExt, future::BoxFuture};
 use std::{
@@ -238,7 +239,7 @@ impl Answers {
             .and_then(|dfs| dfs.last_known(inode));
         match request.verb {
             // A removed root must not look empty.
-            _ if inode == InodeId::ROOT => error,
+            _ if inode == top::get() => error,
             _ if is_open => FsError::NotFound.into(),
             Verb::LookupById => error,
             _ => self.retries.refusal(inode, known.map(|attr| attr.kind)),
@@ -310,6 +311,7 @@ pub(crate) fn refuse<R: Refuse>(metrics: &Metrics, request: Request, reply: R, e
 mod tests {
     use super::*;
     use dfs_host::clock::SystemClock;
+    use dfs_proto::id::InodeId;
     use tokio::{sync::oneshot, task::yield_now};
 
     impl Refuse for oneshot::Sender<i32> {

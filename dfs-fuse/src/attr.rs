@@ -1,5 +1,6 @@
 //! Converts attributes and timestamps between dfs and FUSE types.
 
+use crate::ids;
 use dfs_proto::{
     attr::{Attr, FileKind, MODE_MASK, SetAttr, SetTime},
     time::Timestamp,
@@ -28,8 +29,8 @@ pub(crate) fn to_kernel(attr: &Attr) -> FileAttr {
         kind: kind(attr.kind),
         perm: attr.mode,
         nlink: attr.links,
-        uid: attr.uid,
-        gid: attr.gid,
+        uid: ids::user(attr.uid),
+        gid: ids::group(attr.gid),
         rdev: attr.rdev,
         blksize: IO_BYTES,
         flags: 0,
@@ -90,8 +91,8 @@ pub(crate) fn to_set(
     let nothing = !owned && mode.is_none() && size.is_none() && atime.is_none() && mtime.is_none();
     SetAttr {
         mode: mode.map(permissions),
-        uid,
-        gid,
+        uid: uid.map(ids::user),
+        gid: gid.map(ids::group),
         size,
         atime: atime.map(set_time),
         mtime: mtime.map(set_time),

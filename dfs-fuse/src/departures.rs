@@ -4,8 +4,8 @@
 //! wait for the outcome. The kernel has seen only an error, so its caches are invalidated.
 
 use crate::metrics::{Request, Verb};
+use crate::top;
 use dfs_client::{Call, Dfs};
-use dfs_proto::id::InodeId;
 use futures::future::{BoxFuture, OptionFuture, join3};
 use std::sync::OnceLock;
 use tokio::sync::watch;
@@ -57,7 +57,7 @@ impl Departures {
     pub(crate) fn delays(&self, Request { verb, inode }: Request) -> bool {
         let depends = match verb {
             Verb::Lookup | Verb::Readdir | Verb::Readdirplus => true,
-            Verb::Getattr => inode != InodeId::ROOT,
+            Verb::Getattr => inode != top::get(),
             _ => effect(verb) == Effect::Ordered,
         };
         depends && *self.in_doubt.borrow() > 0

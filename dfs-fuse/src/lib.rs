@@ -18,6 +18,7 @@ mod handoff;
 pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
+mod ids;
 mod listing;
 mod metrics;
 pub mod mount;
@@ -31,6 +32,7 @@ mod replier;
 mod retries;
 mod root;
 mod settings;
+mod top;
 
 pub use mount::program;
 pub use settings::Settings;

@@ -13,6 +13,7 @@ use crate::{
         self, AFTER_DOT, AFTER_DOTS, BareReply, Callers, Listed, Names, OpenDirectory, Window,
     },
     metrics::Verb,
+    top,
 };
 use dfs_client::{CacheGrant, Dfs, Kept};
 use dfs_host::clock::Clock;
@@ -187,7 +188,7 @@ impl Reader {
         let limit = directory.window().limit_after(after);
         let parent = async {
             match inode {
-                InodeId::ROOT => Ok(InodeId::ROOT),
+                _ if inode == top::get() => Ok(inode),
                 _ if offset < AFTER_DOTS => self.dfs.parent(inode).await,
                 _ => Ok(inode),
             }

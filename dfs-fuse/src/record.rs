@@ -23,6 +23,17 @@ impl Topic for Terms {
     const LETTER: u8 = b'k';
 }
 
+/// The mounted subdirectory.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Subdir {
+    pub(crate) inode: InodeId,
+    pub(crate) path: String,
+}
+
+impl Topic for Subdir {
+    const LETTER: u8 = b'd';
+}
+
 /// The kernel's state beside open files, which the client records.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Record {

@@ -8,7 +8,7 @@ use crate::{
     answer::Refuse,
     attr,
     forget::{Invalidator, References},
-    retries,
+    retries, top,
 };
 use dfs_client::{CacheGrant, Dfs, Kept};
 use dfs_proto::{
@@ -139,7 +139,11 @@ impl Replier {
             Duration::ZERO,
             Generation(cache_grant.announce(current.inode)),
         );
-        reply.entry_with_ttls(&left, &name_for, &attr::to_kernel(&current), generation);
+        let mut shown = attr::to_kernel(&current);
+        shown.ino = top::number(current.inode);
+        // fuser sends one number as address and as st_ino, so the kernel must ask for the top's again.
+        let left = left * u32::from(shown.ino.0 == current.inode.0);
+        reply.entry_with_ttls(&left, &name_for, &shown, generation);
     }
 
     /// Replies to a create. An O_TMPFILE file has no name.

@@ -3,6 +3,7 @@
 //! `df`, `umount` and `ls -l` of the mount point's parent read them, and must end in an outage. All
 //! other requests for the root wait, as in every directory.
 
+use crate::top;
 use bytes::Bytes;
 use dfs_client::{Dfs, Error, FoundAcl};
 use dfs_proto::{
@@ -47,9 +48,20 @@ struct Extended {
 impl Root {
     /// Fetches the root's attributes.
     pub(crate) async fn learn(dfs: &Dfs) -> Result<Root, Error> {
+        let inode = top::get();
+        let attr = match dfs.getattr(inode).await {
+            // A successor must still send the changes of a mount whose subdirectory is removed.
+            Err(Error::Refused(FsError::Stale(_))) => Attr {
+                inode,
+                links: 0,
+                xattrs: 0,
+                ..dfs.getattr(InodeId::ROOT).await?
+            },
+            found => found?,
+        };
         Ok(Root {
             dfs: dfs.clone(),
-            attr: Mutex::new(dfs.getattr(InodeId::ROOT).await?),
+            attr: Mutex::new(attr),
             extended: Mutex::default(),
             recalled: Mutex::default(),
         })
@@ -74,11 +86,11 @@ impl Root {
         let mut acls = Vec::new();
         for kind in [AclKind::Access, AclKind::Default] {
             if attr.acls.has(kind) {
-                let found = self.dfs.acl(InodeId::ROOT, kind).await?;
+                let found = self.dfs.acl(top::get(), kind).await?;
                 acls.extend(found.map(|found| (kind, found)));
             }
         }
-        let (ctime, names) = (Some(attr.ctime), self.dfs.listxattr(InodeId::ROOT).await?);
+        let (ctime, names) = (Some(attr.ctime), self.dfs.listxattr(top::get()).await?);
         *self.extended.lock() = Extended { ctime, names, acls };
         Ok(())
     }
@@ -130,7 +142,7 @@ impl Root {
 
     fn newest(&self) -> Attr {
         let mut attr = self.attr.lock();
-        if let Some(known) = self.dfs.last_known(InodeId::ROOT) {
+        if let Some(known) = self.dfs.last_known(top::get()) {
             *attr = known;
         }
         attr.clone()
@@ -152,7 +164,7 @@ impl Root {
         work: impl Future<Output = Result<T, Error>>,
         known: impl Fn(Attr) -> Option<Result<T, Error>>,
     ) -> Result<T, Error> {
-        if inode != InodeId::ROOT {
+        if inode != top::get() {
             return work.await;
         }
         let mut work = pin!(work);

@@ -5,7 +5,7 @@ use dfs_host::{
     logs::LogSettings,
     monitor::MetricsAddress,
     settings::{
-        Finding, parse_address, parse_bytes, parse_name, parse_path, parse_period, parse_timeout,
+        Finding, parse_bytes, parse_master, parse_name, parse_path, parse_period, parse_timeout,
     },
 };
 use std::{path::PathBuf, time::Duration};
@@ -22,8 +22,16 @@ pub struct Settings {
     pub dir: PathBuf,
 
     /// Addresses of the masters, separated by commas
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400", value_parser = parse_address)]
+    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400", value_parser = parse_master)]
     pub master: Vec<String>,
+
+    /// The directory of the file system to mount
+    #[arg(long, value_name = "PATH", default_value = "/", value_parser = parse_subdir)]
+    pub subdir: String,
+
+    /// The masters and the directory as /etc/fstab spells them, for the mount table
+    #[arg(long, hide = true)]
+    pub source: Option<String>,
 
     /// Folder with this mount's tls.crt, tls.key and ca.crt, or "none"; also `-o identity=DIR`
     /// [default: $CREDENTIALS_DIRECTORY, /var/lib/dfs/identity/client, then ~/.config/dfs]
@@ -35,6 +43,7 @@ pub struct Settings {
     /// owner_only or private (for this user only), plain_source (no `dfs@` in the mount table),
     /// snapdir=NAME or none (the hidden directory of snapshots), at=SNAPSHOT,
     /// notify (inotify events for the changes of other mounts), context=LABEL (for SELinux),
+    /// map_user=LOCAL:CLUSTER and map_group=LOCAL:CLUSTER (swap two ids; repeatable),
     /// sloppy (ignore unknown options). nosuid, nodev and relatime are the default; there is no
     /// strictatime
     #[arg(short = 'o', long = "options", value_delimiter = ',')]
@@ -135,7 +144,33 @@ pub struct Settings {
     pub logs: LogSettings,
 }
 
+fn parse_subdir(text: &str) -> Result<String, &'static str> {
+    let names = Vec::from_iter(text.split('/').filter(|name| !["", "."].contains(name)));
+    match text.starts_with('/') && !names.contains(&"..") {
+        true => Ok(format!("/{}", names.join("/"))),
+        false => Err("write the path from the file system's root, without `..`"),
+    }
+}
+
 impl Settings {
+    /// The mounted directory, unless it is the root.
+    pub(crate) fn subdir(&self) -> Option<&str> {
+        Some(&*self.subdir).filter(|path| *path != "/")
+    }
+
+    /// The source in the mount table, from which commands learn the mounted directory.
+    pub(crate) fn source(&self) -> String {
+        let is_true = |source: &String| {
+            let path = dfs_proto::mount::split_source(source).1.unwrap_or("/");
+            parse_subdir(path).as_ref() == Ok(&self.subdir)
+        };
+        match (self.source.clone().filter(is_true), self.subdir()) {
+            (Some(typed), _) => typed,
+            (None, Some(path)) => format!("{}:{path}", self.master.join(",")),
+            (None, None) => self.master.join(","),
+        }
+    }
+
     /// The time for which an operation waits.
     pub(crate) fn deadline(&self) -> Duration {
         self.op_timeout.unwrap_or(dfs_client::Settings::NO_TIMEOUT)
@@ -154,9 +189,6 @@ impl Settings {
         // Zero turns these off.
         if self.cache_bytes > 0 {
             findings.extend(Finding::small("cache-bytes", self.cache_bytes, 64 << 10));
-        }
-        if let Some(bytes @ 1..) = self.cache_size {
-            findings.extend(Finding::small("cache-size", bytes, 4 << 20));
         }
         if let Some(bytes @ 1..) = self.read_ahead {
             findings.extend(Finding::small("read-ahead", bytes, 4 << 10));

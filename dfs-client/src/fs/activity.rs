@@ -1,13 +1,20 @@
 //! Lets a program report its activity and its health to the master.
 
 use crate::{fs::Dfs, link::ActivitySource};
-use dfs_proto::{id::SessionId, mount::MountHealth};
+use dfs_proto::{activity::Users, id::SessionId, mount::MountHealth};
 use std::{sync::Arc, time::Duration};
 
 impl Dfs {
     /// Adds the reports of `source` to the session's renewals, until the caller drops or replaces it.
     pub fn report_activity(&self, source: &Arc<dyn ActivitySource>) {
         *self.core.master.activity.lock() = Some(Arc::downgrade(source));
+    }
+
+    /// Sends the busiest users once, for `dfs top`.
+    pub async fn report_users(&self, users: Users) {
+        if let Some(session) = self.session_id() {
+            self.core.master.report_users(session, users).await;
+        }
     }
 
     /// The present session, unless it has ended.

@@ -10,6 +10,7 @@ use crate::{
 use dfs_host::disk::Disk;
 use dfs_host::{clock::Clock, journal::Journal, task};
 use dfs_proto::error::FsError;
+use dfs_proto::id::InodeId;
 use dfs_proto::wire::Keyring;
 use futures::future::join_all;
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -58,6 +59,16 @@ impl Dfs {
         journal: Journal,
     ) -> Result<Dfs, Error> {
         Dfs::start(settings, clock, cache_holder, (keyring, journal)).await
+    }
+
+    /// Names the subdirectory that the caller shows; a later call invalidates the cached names. That directory
+    /// receives the conflicts, and only a client with the same `path` applies the saved changes.
+    pub async fn set_top(&self, inode: InodeId, path: &str) {
+        let top = (inode, path.to_owned());
+        let (earlier, _) = std::mem::replace(&mut *self.core.master.top.lock(), top);
+        if earlier != InodeId::ROOT {
+            self.core.forget_names().await;
+        }
     }
 
     /// Returns the client's journal.

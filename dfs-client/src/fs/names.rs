@@ -40,6 +40,13 @@ impl Dfs {
         }
     }
 
+    /// Whether the caller must check root's permissions as those of user 65534. The master cannot, because
+    /// requests name no user.
+    pub fn squashes_root(&self) -> bool {
+        let session = self.core.master.last_session();
+        session.is_some_and(|session| session.squashes_root.load(Ordering::Acquire))
+    }
+
     /// Fails if this client's identity may not write a file. The master rejects the writes anyway,
     /// but programs expect the error from open(2).
     pub async fn check_writable(&self, inode: InodeId) -> Result<(), Error> {

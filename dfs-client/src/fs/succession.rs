@@ -285,6 +285,11 @@ impl Successor {
         })
     }
 
+    /// Repeats the predecessor's [`Dfs::set_top`].
+    pub fn set_top(&self, inode: InodeId, path: &str) {
+        *self.dfs.core.master.top.lock() = (inode, path.to_owned());
+    }
+
     /// Checks, beside the running predecessor, that the master lets this client use the session.
     pub async fn check(&self) -> Result<(), HandoverError> {
         let master = &self.dfs.core.master;
@@ -411,6 +416,7 @@ impl Successor {
         session: &Arc<Session>,
         inheritance: &Inheritance,
     ) -> Result<Held, Error> {
+        self.dfs.core.master.learn_squash(session).await?;
         let (core, master, record) = (&self.dfs.core, &self.dfs.core.master, inheritance.session);
         let first = master.holdings(session.id, LAST_INODE).await?;
         core.minions.learn(first.answer.roster);

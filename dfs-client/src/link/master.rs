@@ -35,7 +35,6 @@ use dfs_proto::{
     service::MasterClient,
     session::{Event, Events, LockWish, SessionGrant, SessionHello},
     time::Timestamp,
-    timing::Timing,
     view::View,
     wire::{
         DialError, Keyring, Masters, Pool, PoolSettings, Renewer, Revised, unless_silent, within,
@@ -115,6 +114,8 @@ pub(crate) struct Master {
     pub(crate) stopped: CancellationToken,
     /// Cancelled once a successor's cache holder takes invalidations.
     pub(crate) attached: OnceLock<CancellationToken>,
+    /// The mounted directory, and its path unless it is the root.
+    pub(crate) top: Mutex<(InodeId, String)>,
     pub(crate) journal: Journal,
     /// The session in the journal.
     recorded: Mutex<Option<(crate::record::SessionRecord, Recorded)>>,
@@ -143,8 +144,8 @@ impl Master {
         journal: Journal,
     ) -> Result<Master, Error> {
         let parse = |text: &String| {
-            text.parse()
-                .map_err(|_| Error::NotAnAddress(text.to_owned()))
+            let address = dfs_proto::mount::with_ports(text).parse();
+            address.map_err(|_| Error::NotAnAddress(text.to_owned()))
         };
         let addresses = settings
             .master
@@ -188,6 +189,7 @@ impl Master {
             recorded: Mutex::default(),
             stopped: CancellationToken::new(),
             attached: OnceLock::new(),
+            top: Mutex::new((InodeId::ROOT, String::new())),
         })
     }
 
@@ -257,10 +259,8 @@ impl Master {
             id: grant.session,
             read_only: grant.read_only,
             squash: grant.squash,
-            timing: Timing {
-                session: Duration::from_millis(u64::from(grant.term_ms)),
-                lease: Duration::from_millis(u64::from(grant.lease_ms)),
-            },
+            timing: grant.timing(),
+            squashes_root: AtomicBool::new(false),
             ended: CancellationToken::new(),
             window: Window::after(self.lease.abandoned(), self.journal.clone()),
             tickets: Tickets::new(grant.session, 1),
@@ -270,6 +270,7 @@ impl Master {
             has_short_leases: AtomicBool::new(false),
             confirmed_epoch: AtomicU64::new(0),
         });
+        Box::pin(self.learn_squash(&session)).await?;
         tracing::info!(session = %session.id, "opened a session");
         // Leases do not carry over from an earlier session.
         self.lease.forget_all();

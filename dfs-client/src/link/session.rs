@@ -15,6 +15,8 @@ pub(crate) struct Session {
     pub(crate) read_only: bool,
     /// See [`SessionGrant::squash`].
     pub(crate) squash: bool,
+    /// See [`crate::Dfs::squashes_root`].
+    pub(crate) squashes_root: AtomicBool,
     /// Cancelled when the master said that the session is over.
     pub(crate) ended: CancellationToken,
     /// The deferred changes, and the write leases that allow them.

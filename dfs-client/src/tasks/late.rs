@@ -229,7 +229,7 @@ async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Res
             places,
             synced,
             open,
-            home: InodeId::ROOT,
+            home: master.top.lock().0,
             below: None,
             squash: false,
         };

@@ -40,10 +40,13 @@ impl Saver {
             .principal()
             .map(|principal| principal.to_string())
             .unwrap_or_default();
+        // A mount of another directory would put the conflicts out of their writer's reach.
+        let top = master.top.lock().1.clone();
+        let keys = [&self.core.settings.purpose, &identity].map(|key| format!("{top}{key}"));
         *store = Some(Store::new(
             (folder, disk),
             filesystem,
-            [&self.core.settings.purpose, &identity],
+            [&keys[0], &keys[1]],
             self.core.clock.wall(),
         ));
         true

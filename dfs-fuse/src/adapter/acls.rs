@@ -7,11 +7,12 @@
 use super::{
     requester::Requester,
     shared::{Adapter, asked, done},
+    squash::Need,
     xattrs::sized,
 };
-use crate::metrics::Verb;
+use crate::{ids, metrics::Verb, top};
 use bytes::Bytes;
-use dfs_proto::{attr::AclKind, change::XattrMode, id::InodeId};
+use dfs_proto::{attr::AclKind, change::XattrMode};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
 
 impl Adapter {
@@ -29,13 +30,11 @@ impl Adapter {
         }
         let asked = asked(Verb::Setxattr, inode);
         let caller = Requester::of(request);
-        let (name, value) = (
-            Bytes::from_static(kind.name()),
-            Bytes::copy_from_slice(value),
-        );
+        let (name, value) = (Bytes::from_static(kind.name()), ids::acl(value));
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
-        let root = self.root.clone();
+        let (root, squash) = (self.root.clone(), self.squash());
         let work = async move {
+            squash.check(asked.inode, Need::Xattr(&name)).await?;
             let known = dfs.getattr(asked.inode).await?;
             let clear_sgid = kind == AclKind::Access && caller.acl_clears_set_group(&known, &value);
             let set = dfs.setxattr(asked.inode, name, value, XattrMode::Any, clear_sgid);
@@ -43,9 +42,9 @@ impl Adapter {
             // The kernel invalidates the mode on this reply, but could still apply an older reply
             // in flight. An explicit invalidation prevents that.
             invalidator.attributes(asked.inode);
-            match asked.inode {
-                InodeId::ROOT => root.learn_extended().await,
-                _ => Ok(()),
+            match asked.inode == top::get() {
+                true => root.learn_extended().await,
+                false => Ok(()),
             }
         };
         self.answers.later(asked, reply, work, done);
@@ -57,7 +56,8 @@ impl Adapter {
             return reply.error(Errno::EOPNOTSUPP);
         }
         if self.past.has(inode) {
-            return self.get_past_xattr(inode, Some(kind.name()), size, reply);
+            let send = move |reply, value: &[u8]| sized(reply, &ids::acl(value), size);
+            return self.past.get_xattr((inode, Some(kind.name())), reply, send);
         }
         let asked = asked(Verb::Getxattr, inode);
         let inode = asked.inode;
@@ -81,7 +81,7 @@ impl Adapter {
                 invalidator.attributes(inode);
             }
             match found {
-                Some(list) => sized(reply, &list.bytes, size),
+                Some(list) => sized(reply, &ids::acl(&list.bytes), size),
                 None => reply.error(Errno::ENODATA),
             }
         });

@@ -3,13 +3,14 @@
 use super::{
     requester::{OwnerChanges, Requester},
     shared::{Adapter, asked},
+    squash::Need,
 };
 use crate::{
     attr,
     forget::{Asks, Invalidator},
     metrics::Verb,
     replier::AttrReply,
-    retries,
+    retries, top,
 };
 use dfs_client::{Dfs, Error};
 use dfs_proto::{
@@ -80,7 +81,7 @@ impl Adapter {
 
     /// Returns the caller if its change of the file's data or owner must clear set-group-id here.
     pub(super) fn outsider(&self, request: &Request, inode: INodeNo) -> Option<Box<Outsider>> {
-        let (requester, inode) = (Requester::of(request), InodeId(inode.0));
+        let (requester, inode) = (Requester::of(request), top::inode(inode));
         requester.clears_set_group(&self.dfs.last_known(inode)?)?;
         Some(Box::new(Outsider {
             requester,
@@ -124,11 +125,14 @@ impl Adapter {
             owner: set.uid.or(set.gid).is_some(),
             times: explicit(&set.atime) || explicit(&set.mtime),
         };
-        let requester = Requester::of(request);
+        let (requester, squash) = (Requester::of(request), self.squash());
         // The kernel announces a write or fallocate that drops privileges with an empty setattr.
         let kills = set.kill_privileges && set.mode.is_none();
         let outsider = kills.then(|| self.outsider(request, inode)).flatten();
         let work = async move {
+            if cut.is_none() {
+                squash.check(asked.inode, Need::Set(&set)).await?;
+            }
             if owners.is_any() && !requester.is_root() {
                 let known = dfs.getattr_of_open(asked.inode).await?;
                 if !requester.may_change(&known, &owners) {

@@ -2,15 +2,15 @@
 
 use super::shared::{Adapter, asked, done};
 use crate::metrics::Verb;
-use dfs_proto::id::InodeId;
+use crate::top;
 use fuser::{Errno, FileHandle, INodeNo, ReplyEmpty};
 
 impl Adapter {
     pub(super) fn forget_lookups(&self, inode: INodeNo, lookups: u64) {
-        self.invalidator.places().forget(InodeId(inode.0), lookups);
+        self.invalidator.places().forget(top::inode(inode), lookups);
         match self.past.has(inode) {
             true => self.past.forget(inode, lookups),
-            false => self.replier.references.forget(InodeId(inode.0), lookups),
+            false => self.replier.references.forget(top::inode(inode), lookups),
         }
     }
 

@@ -4,6 +4,7 @@ use super::{
     attrs::clear_set_group,
     requester::Requester,
     shared::{Adapter, HeldFile, asked, done},
+    squash::{FMODE_EXEC, Need},
     winner,
 };
 use crate::{
@@ -120,9 +121,6 @@ impl HeldFile {
     }
 }
 
-/// Open flag of execve(2). The kernel holds the handle while the program runs.
-const FMODE_EXEC: i32 = 0x20;
-
 impl Adapter {
     /// Whether `program` is being executed from this mount.
     fn runs(&self, program: InodeId) -> bool {
@@ -145,8 +143,7 @@ impl Adapter {
             return self.past.open_file(inode, flags, reply);
         }
         let asked = asked(Verb::Open, inode);
-        let truncate = flags.0 & libc::O_TRUNC != 0;
-        let how_opened = flags.0;
+        let (how_opened, truncate) = (flags.0, flags.0 & libc::O_TRUNC != 0);
         let how = OpenHow {
             truncate,
             kill_privileges: truncate && kill_privileges,
@@ -163,16 +160,22 @@ impl Adapter {
         let runs = flags.0 & FMODE_EXEC != 0;
         let (synced, counted) = (is_synced(flags.0), self.counted.file(flags.0));
         let (dfs, files) = (self.dfs.clone(), self.files.clone());
-        let invalidator = self.invalidator.clone();
+        let (invalidator, squash) = (self.invalidator.clone(), self.squash());
         let outsider = how.kill_privileges.then(|| self.outsider(request, inode));
         let may_bypass = !writes && !runs && self.drops_pages;
         let work = async move {
             if !reads_only {
                 dfs.check_writable(asked.inode).await?;
             }
+            squash.check(asked.inode, Need::Open(how_opened)).await?;
             clear_set_group(outsider.flatten()).await?;
             let opened = dfs.open(asked.inode, how).await?;
             let keeps = revalidate_on_open(&invalidator, &opened).await;
+            // No request announces a read from the page cache.
+            let reads = counted && how_opened & libc::O_ACCMODE != libc::O_WRONLY;
+            if reads && keeps && !truncate && dfs.accessed(asked.inode) {
+                invalidator.attributes(asked.inode);
+            }
             // A direct read uses neither pages nor the kernel's size, so it cannot meet padding.
             // With O_DIRECT alone, it would take a background slot.
             let is_direct = how_opened & libc::O_DIRECT != 0;
@@ -233,11 +236,11 @@ impl Adapter {
             .then(|| self.invalidator.holds(vec![asked.inode]));
         let (synced, counted) = (is_synced(flags), self.counted.file(flags));
         let (name_here, invalidator) = (name.clone(), self.invalidator.clone());
-        let (user, retries) = (
-            (Requester::of(request), caller.uid),
-            self.answers.retries.clone(),
-        );
+        let (requester, squash) = (Requester::of(request), self.squash());
+        let retries = self.answers.retries.clone();
         let work = async move {
+            squash.check(asked.inode, Need::Create).await?;
+            let user = (requester, caller.uid, &squash);
             let Some(name) = name_here else {
                 return Ok((dfs.create_unnamed(asked.inode, mode, caller).await?, true));
             };

@@ -5,11 +5,11 @@ use super::{
     files::Write,
     locks::Wanted,
     names,
-    shared::{Adapter, asked, caller, done, named},
+    shared::{Adapter, asked, caller, named},
 };
-use crate::{attr, metrics::Verb};
+use crate::{attr, metrics::Verb, top};
 use bytes::Bytes;
-use dfs_proto::{attr::AclKind, change::Make, extent::FileRange, id::InodeId};
+use dfs_proto::{attr::AclKind, change::Make, extent::FileRange};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo, IoctlFlags,
     KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags,
@@ -38,7 +38,7 @@ impl Filesystem for Adapter {
         let _turn = self.turn(request);
         self.reader
             .callers
-            .note_lookup(request.pid(), InodeId(parent.0));
+            .note_lookup(request.pid(), top::inode(parent));
         self.look_up(parent, name, reply);
     }
 
@@ -437,11 +437,7 @@ impl Filesystem for Adapter {
     fn removexattr(&self, request: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         once!(self, request, reply, [inode]);
         self.note(request);
-        let asked = asked(Verb::Removexattr, inode);
-        let name = Bytes::copy_from_slice(name.as_bytes());
-        let dfs = self.dfs.clone();
-        let work = async move { dfs.removexattr(asked.inode, name).await };
-        self.answers.later(asked, reply, work, done);
+        self.remove_xattr(inode, name, reply);
     }
 
     fn getlk(

@@ -16,6 +16,7 @@ mod padding;
 mod ranges;
 mod requester;
 mod shared;
+mod squash;
 mod winner;
 mod xattrs;
 

@@ -5,7 +5,8 @@ mod outage;
 mod retry;
 
 use super::shared::{Adapter, asked, caller, done, named};
-use crate::{answer::Request as Asked, attr, metrics::Verb};
+use super::squash::Need;
+use crate::{answer::Request as Asked, attr, metrics::Verb, top};
 use dfs_client::{Dfs, Error, OpenFile, absence};
 use dfs_proto::{
     attr::Attr,
@@ -151,7 +152,11 @@ impl Adapter {
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let held = self.invalidator.holds(vec![asked.inode]);
         let (mode, made) = (attr::permissions(mode), name.clone());
-        let work = async move { dfs.make(asked.inode, &made, what, mode, caller).await };
+        let squash = self.squash();
+        let work = async move {
+            squash.check(asked.inode, Need::Create).await?;
+            dfs.make(asked.inode, &made, what, mode, caller).await
+        };
         self.answers.later(asked, reply, work, move |reply, attr| {
             replier.entry(reply, (asked.inode, &name), Some(attr));
             drop(held);
@@ -188,8 +193,10 @@ impl Adapter {
                 removers.note_active(command, clock.monotonic());
             }
         };
+        let squash = self.squash();
         let work = async move {
             let _held = held;
+            squash.check(asked.inode, Need::Remove(&name)).await?;
             let Some(target) = target else {
                 let removed = dfs.rmdir_by(asked.inode, &name, remover).await;
                 return removed.map(|_| finish());
@@ -239,12 +246,13 @@ impl Adapter {
         let Some((new_name, reply)) = named(new_name, reply) else {
             return;
         };
-        let (asked, to) = (asked(Verb::Rename, parent), InodeId(new_parent.0));
+        let (asked, to) = (asked(Verb::Rename, parent), top::inode(new_parent));
         let invalidate_listings = self.invalidate_listings([asked.inode, to]);
-        let dfs = self.dfs.clone();
+        let (dfs, squash) = (self.dfs.clone(), self.squash());
         let held = self.invalidator.holds(vec![asked.inode, to]);
         let (replier, moved) = (self.replier.clone(), new_name.clone());
-        let exchanged = (mode == RenameMode::Exchange).then(|| name.clone());
+        let exchanges = mode == RenameMode::Exchange;
+        let exchanged = exchanges.then(|| name.clone());
         let source = dfs.last_named(asked.inode, &name);
         let record = dfs.record_rename(asked.inode, &name);
         let target = self.pinnable(to, &new_name);
@@ -254,16 +262,19 @@ impl Adapter {
         let names = [(asked.inode, name.clone()), (to, new_name.clone())];
         let work = async move {
             let _held = (held, renaming);
+            let back = if exchanges { asked.inode } else { to };
+            squash.check(asked.inode, Need::Move(&name, to)).await?;
+            squash.check(to, Need::Move(&new_name, back)).await?;
             let pin = pin(&dfs, target.filter(|_| mode == RenameMode::Replace)).await?;
             dfs.rename(asked.inode, &name, to, &new_name, mode).await?;
             references.keep(pin);
             if let Some(source) = source {
                 references.moved(source, (asked.inode, &name), (to, &new_name));
             }
-            if let Some(target) = target.filter(|_| mode == RenameMode::Exchange) {
+            if let Some(target) = target.filter(|_| exchanges) {
                 references.moved(target, (to, &new_name), (asked.inode, &name));
             }
-            let (from, exchanges) = ((asked.inode, name), mode == RenameMode::Exchange);
+            let from = (asked.inode, name);
             invalidator.places().rename(from, (to, new_name), exchanges);
             invalidate_listings();
             Ok(())
@@ -285,11 +296,15 @@ impl Adapter {
         let Some((name, reply)) = named(new_name, reply) else {
             return;
         };
-        let (asked, parent) = (asked(Verb::Link, inode), InodeId(new_parent.0));
+        let (asked, parent) = (asked(Verb::Link, inode), top::inode(new_parent));
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let held = self.invalidator.holds(vec![parent]);
-        let linked = name.clone();
-        let work = async move { dfs.link(asked.inode, parent, &linked).await };
+        let (linked, squash) = (name.clone(), self.squash());
+        let work = async move {
+            squash.check(asked.inode, Need::Link).await?;
+            squash.check(parent, Need::Create).await?;
+            dfs.link(asked.inode, parent, &linked).await
+        };
         self.answers.later(asked, reply, work, move |reply, attr| {
             replier.entry(reply, (parent, &name), Some(attr));
             drop(held);

@@ -8,6 +8,7 @@
 //! Only the owner may change attributes. The kernel checks its cached owner, which another mount
 //! may have changed.
 
+use crate::ids;
 use dfs_host::procfs::{self, status_field};
 use dfs_proto::attr::{Attr, FileKind, GROUP_EXECUTES, SET_GROUP, SET_USER, SetAttr};
 use dfs_proto::service::User;
@@ -50,8 +51,8 @@ pub(super) struct Requester {
 impl Requester {
     pub(super) fn of(request: &Request) -> Requester {
         Requester {
-            uid: request.uid(),
-            gid: request.gid(),
+            uid: request.uid().map(ids::user),
+            gid: request.gid().map(ids::group),
             thread: request.pid(),
         }
     }
@@ -76,11 +77,7 @@ impl Requester {
         let Some(status) = self.status() else {
             return user.may_in_any_groups(wanted, (owner, attr.gid, attr.mode), acl);
         };
-        user.groups.extend(
-            status_field(&status, "Groups")
-                .split_whitespace()
-                .flat_map(str::parse::<u32>),
-        );
+        user.groups = ids::groups_in(&status);
         if self.is_root() && !has_capability(&status, CAP_DAC_OVERRIDE) {
             // Such a root is an ordinary user, so it gets an id without privileges.
             (user.uid, owner) = (u32::MAX, if owner == 0 { u32::MAX } else { owner });
@@ -158,8 +155,7 @@ fn has_capability(status: &str, right: u32) -> bool {
 }
 
 fn is_member(status: &str, group: u32) -> bool {
-    let mut groups = status_field(status, "Groups").split_whitespace();
-    groups.any(|member| member.parse() == Ok(group))
+    ids::groups_in(status).contains(&group)
 }
 
 #[cfg(test)]

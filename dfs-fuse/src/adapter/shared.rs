@@ -8,6 +8,7 @@ use crate::{
     forget::Invalidator,
     handles::Handles,
     handoff::{Handoff, Turn},
+    ids,
     listing::OpenDirectory,
     metrics::Verb,
     moves::Follower,
@@ -17,6 +18,7 @@ use crate::{
     removers::{Procfs, Removers},
     replier::Replier,
     root::Root,
+    top,
 };
 use dfs_client::{Dfs, Locked, OpenFile, Program};
 use dfs_host::{clock::Clock, journal::Recorded};
@@ -24,6 +26,7 @@ use dfs_proto::{
     change::{Caller, Remover},
     id::InodeId,
     name::Name,
+    service::User,
 };
 use fuser::{Errno, INodeNo, InitFlags, OpenFlags, Owner, ReplyEmpty, Request};
 use std::{
@@ -219,7 +222,10 @@ impl Adapter {
     /// Records the caller, and how far the kernel's requests have been read.
     pub(super) fn note(&self, request: &Request) {
         crate::caller::enter(Some(request.request_id()));
-        let user = request.uid().zip(request.gid());
+        let user = request
+            .uid()
+            .map(ids::user)
+            .zip(request.gid().map(ids::group));
         Program::enter(user.map(|(uid, gid)| Program {
             id: request.pid(),
             uid,
@@ -248,12 +254,12 @@ impl Adapter {
     /// The command that a removal belongs to. Must be called before the reply.
     pub(super) fn remover(&self, request: &Request) -> Option<Remover> {
         let (thread, now) = (request.pid(), self.reader.clock.monotonic());
-        self.removers.of(
-            &Procfs,
-            (thread, request.uid().unwrap_or(u32::MAX)),
-            now,
-            || self.dfs.master_time(),
-        )
+        let uid = match request.uid() {
+            Some(0) if self.dfs.squashes_root() => User::NOBODY,
+            uid => uid.map_or(u32::MAX, ids::user),
+        };
+        self.removers
+            .of(&Procfs, (thread, uid), now, || self.dfs.master_time())
     }
 
     /// Returns the table of open files.
@@ -269,14 +275,14 @@ fn has_labels() -> bool {
 }
 
 pub(super) fn asked(verb: Verb, inode: INodeNo) -> Asked {
-    let inode = InodeId(inode.0);
+    let inode = top::inode(inode);
     Asked { verb, inode }
 }
 
 pub(super) fn caller(owner: Owner, umask: u32) -> Caller {
     Caller {
-        uid: owner.uid,
-        gid: owner.gid,
+        uid: ids::user(owner.uid),
+        gid: ids::group(owner.gid),
         umask: attr::permissions(umask),
     }
 }

@@ -3,7 +3,10 @@
 //! ESTALE makes the kernel do that, but only once in a call. After a reply to a create, the kernel checks
 //! no permission and truncates nothing.
 
-use super::requester::Requester;
+use super::{
+    requester::Requester,
+    squash::{Need, Squash},
+};
 use dfs_client::{Dfs, Error, OpenHow, Opened};
 use dfs_proto::{
     attr::{AclKind, Attr, FileKind},
@@ -20,7 +23,7 @@ pub(super) const LOOK_AGAIN: FsError = FsError::Stale(InodeId(0));
 pub(super) async fn open(
     dfs: &Dfs,
     (parent, name): (InodeId, &Name),
-    (requester, uid): (Requester, u32),
+    (requester, uid, squash): (Requester, u32, &Squash),
     flags: i32,
 ) -> Result<Option<Opened>, Error> {
     let (attr, _pin) = match dfs.lookup_pinned(parent, name).await {
@@ -32,6 +35,7 @@ pub(super) async fn open(
         FileKind::Directory => return Err(FsError::IsDirectory.into()),
         _ => return Err(LOOK_AGAIN.into()),
     }
+    squash.check(attr.inode, Need::Open(flags)).await?;
     let truncate = flags & libc::O_TRUNC != 0;
     let wanted = match flags & libc::O_ACCMODE {
         libc::O_RDONLY if !truncate => User::READ,

@@ -1,9 +1,11 @@
 //! Extended attribute requests other than ACLs, and statfs.
 
 use super::shared::{Adapter, STATFS_BLOCK_BYTES, asked, done};
+use super::squash::Need;
 use crate::metrics::Verb;
+use crate::top;
 use bytes::Bytes;
-use dfs_proto::{change::XattrMode, id::InodeId, mount::PIN_XATTR};
+use dfs_proto::{change::XattrMode, mount::PIN_XATTR};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyStatfs, ReplyXattr, Request};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
@@ -32,8 +34,23 @@ impl Adapter {
         let asked = asked(Verb::Setxattr, inode);
         let name = Bytes::copy_from_slice(name.as_bytes());
         let value = Bytes::copy_from_slice(value);
-        let dfs = self.dfs.clone();
-        let work = async move { dfs.setxattr(asked.inode, name, value, mode, false).await };
+        let (dfs, squash) = (self.dfs.clone(), self.squash());
+        let work = async move {
+            squash.check(asked.inode, Need::Xattr(&name)).await?;
+            dfs.setxattr(asked.inode, name, value, mode, false).await
+        };
+        self.answers.later(asked, reply, work, done);
+    }
+
+    /// Removes an attribute or an ACL.
+    pub(super) fn remove_xattr(&self, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let asked = asked(Verb::Removexattr, inode);
+        let name = Bytes::copy_from_slice(name.as_bytes());
+        let (dfs, squash) = (self.dfs.clone(), self.squash());
+        let work = async move {
+            squash.check(asked.inode, Need::Xattr(&name)).await?;
+            dfs.removexattr(asked.inode, name).await
+        };
         self.answers.later(asked, reply, work, done);
     }
 
@@ -60,8 +77,13 @@ impl Adapter {
             });
         }
         let name = Bytes::copy_from_slice(name.as_bytes());
-        let root = self.root.clone();
-        let work = async move { root.getxattr(asked.inode, name).await };
+        let (root, squash) = (self.root.clone(), self.squash());
+        let work = async move {
+            if !name.starts_with(b"security.") {
+                squash.check(asked.inode, Need::Read).await?;
+            }
+            root.getxattr(asked.inode, name).await
+        };
         self.answers.later(asked, reply, work, move |reply, value| {
             sized(reply, &value, size)
         });
@@ -99,7 +121,7 @@ impl Adapter {
         }
         let root = self.root.clone();
         let work = async move { root.listxattr(asked.inode).await };
-        let privileged = request.uid() == Some(0);
+        let privileged = request.uid() == Some(0) && !self.dfs.squashes_root();
         self.answers.later(asked, reply, work, move |reply, names| {
             let visible = names
                 .iter()
@@ -119,7 +141,7 @@ impl Adapter {
         } else {
             inode
         };
-        let work = async move { dfs.statfs(InodeId(inode.0)).await };
+        let work = async move { dfs.statfs(top::inode(inode)).await };
         self.answers
             .later(asked(Verb::Statfs, inode), reply, work, |reply, space| {
                 let blocks = |bytes: u64| bytes / u64::from(STATFS_BLOCK_BYTES);

@@ -23,9 +23,10 @@ use super::{
     threads::{Proof, Receiver},
 };
 use crate::handoff::Handoff;
+use crate::top;
 use dfs_client::CacheHolder;
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
-use fuser::{INodeNo, Notifier};
+use fuser::Notifier;
 use futures::{
     future::{BoxFuture, join_all},
     stream::{BoxStream, unfold},
@@ -584,7 +585,7 @@ impl Shared {
         // ENOENT: the kernel has evicted the inode. ENODEV: the mount has ended.
         if let Err(error) = kernel
             .notifier
-            .inval_inode(INodeNo(inode.0), offset, length)
+            .inval_inode(top::number(inode), offset, length)
         {
             tracing::trace!(%inode, "inode invalidation failed: {error}");
         }

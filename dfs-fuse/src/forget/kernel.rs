@@ -4,8 +4,9 @@
 //! the entry, and makes getcwd(2) fail there. Such a kernel gets no timeout for any entry. It looks
 //! up each name at each use, and so needs no entry invalidation.
 
+use crate::top;
 use dfs_proto::{id::InodeId, name::Name};
-use fuser::{INodeNo, InitFlags, Notifier};
+use fuser::{InitFlags, Notifier};
 use std::{
     ffi::OsStr,
     fs::File,
@@ -39,14 +40,18 @@ impl Kernel {
     pub(super) fn has(&self, inode: InodeId) -> bool {
         // `fuse_out_header`, then `fuse_notify_inval_inode_out` with a negative offset.
         let mut message = [40_u32, 2].map(u32::to_ne_bytes).concat();
-        message.extend([0, inode.0, u64::MAX, 0].map(u64::to_ne_bytes).concat());
+        message.extend(
+            [0, top::number(inode).0, u64::MAX, 0]
+                .map(u64::to_ne_bytes)
+                .concat(),
+        );
         (&self.device).write_all(&message).is_ok()
     }
 
     /// Makes the kernel revalidate an entry before its next use. Blocks on the directory lock.
     pub(super) fn expire(&self, parent: InodeId, name: &Name) -> io::Result<()> {
         let name = OsStr::from_bytes(name.as_bytes());
-        self.notifier.expire_entry(INodeNo(parent.0), name)
+        self.notifier.expire_entry(top::number(parent), name)
     }
 }
 

@@ -8,7 +8,7 @@ use dfs_proto::{
 use parking_lot::Mutex;
 use std::{cmp::Reverse, collections::BTreeMap, mem, sync::Arc};
 
-/// At this many directories, the less busy half is evicted.
+/// At this many entries, the less busy half is evicted.
 const COUNTED_MAX: usize = 512;
 
 /// Work by directory.
@@ -24,22 +24,31 @@ impl Directories {
     pub(super) fn count(&self, inode: InodeId, update: impl FnOnce(&mut Work)) {
         let directory = self.references.directory_of(inode).unwrap_or(inode);
         let mut counted = self.counted.lock();
-        if counted.len() >= COUNTED_MAX {
-            *counted = BTreeMap::from_iter(busiest(mem::take(&mut counted), COUNTED_MAX / 2));
-        }
+        make_room(&mut counted, |work| *work);
         update(counted.entry(directory).or_default());
     }
 
     /// Returns the busiest directories, and begins a new count.
     pub(crate) fn take(&self) -> Vec<(InodeId, Work)> {
         let counted = mem::take(&mut *self.counted.lock());
-        busiest(counted, DIRECTORIES_MAX)
+        busiest(counted, DIRECTORIES_MAX, |work| *work)
     }
 }
 
-fn busiest(counted: BTreeMap<InodeId, Work>, most: usize) -> Vec<(InodeId, Work)> {
+/// Evicts the less busy half of a full map.
+pub(super) fn make_room<K: Ord, V>(counted: &mut BTreeMap<K, V>, work: fn(&V) -> Work) {
+    if counted.len() >= COUNTED_MAX {
+        *counted = BTreeMap::from_iter(busiest(mem::take(counted), COUNTED_MAX / 2, work));
+    }
+}
+
+pub(super) fn busiest<K, V>(
+    counted: BTreeMap<K, V>,
+    most: usize,
+    work: fn(&V) -> Work,
+) -> Vec<(K, V)> {
     let mut all = Vec::from_iter(counted);
-    all.sort_by_key(|(_, work)| Reverse(work.weight()));
+    all.sort_by_key(|(_, one)| Reverse(work(one).weight()));
     all.truncate(most);
     all
 }

@@ -4,6 +4,7 @@
 
 mod directories;
 mod request;
+mod users;
 
 pub(crate) use request::{Request, Verb};
 
@@ -21,6 +22,7 @@ pub(crate) struct Metrics {
     pub(crate) lineage: OnceLock<dfs_proto::mount::Lineage>,
     /// The work since the last activity report.
     pub(crate) directories: Directories,
+    pub(crate) users: users::Users,
     hits: Counters<Verb>,
     latencies: Latencies<Verb>,
     io_errors: Counters<Verb>,
@@ -31,17 +33,24 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
+    /// Adds a request's work to its directory and its user.
+    fn count(&self, request: Request, fill: impl FnOnce(&mut Work)) {
+        let mut work = Work::default();
+        fill(&mut work);
+        self.directories.count(request.inode, |sum| *sum += work);
+        self.users.count(work);
+    }
+
     /// Counts a request that was answered from a cache.
     pub(crate) fn hit(&self, request: Request) {
         self.hits.of(request.verb).inc();
-        self.directories
-            .count(request.inode, |work| work.operations += 1);
+        self.count(request, |work| work.operations += 1);
     }
 
     /// Counts a hit of a read or write together with its bytes, which halves the locking.
     pub(crate) fn data_hit(&self, request: Request, bytes: u64) {
         self.hits.of(request.verb).inc();
-        self.directories.count(request.inode, |work| {
+        self.count(request, |work| {
             let (total, share) = match request.verb {
                 Verb::Read => (&self.read_bytes, &mut work.read_bytes),
                 _ => (&self.written_bytes, &mut work.written_bytes),
@@ -55,7 +64,7 @@ impl Metrics {
     /// Counts a request that ran as a task.
     pub(crate) fn record(&self, request: Request, elapsed: Duration) {
         self.latencies.of(request.verb).observe(elapsed);
-        self.directories.count(request.inode, |work| {
+        self.count(request, |work| {
             work.operations += 1;
             work.micros += u64::try_from(elapsed.as_micros()).unwrap_or_default();
         });
@@ -64,8 +73,7 @@ impl Metrics {
     /// Counts a request that is neither a hit nor timed.
     pub(crate) fn untimed(&self, request: Request) {
         self.untimed.of(request.verb).inc();
-        self.directories
-            .count(request.inode, |work| work.operations += 1);
+        self.count(request, |work| work.operations += 1);
     }
 
     /// Marks a counted request as failed with EIO.
@@ -76,15 +84,13 @@ impl Metrics {
     /// Adds the bytes of a successful read.
     pub(crate) fn read(&self, request: Request, bytes: u64) {
         self.read_bytes.inc_by(bytes);
-        self.directories
-            .count(request.inode, |work| work.read_bytes += bytes);
+        self.count(request, |work| work.read_bytes += bytes);
     }
 
     /// Adds the bytes of a successful write.
     pub(crate) fn written(&self, request: Request, bytes: u64) {
         self.written_bytes.inc_by(bytes);
-        self.directories
-            .count(request.inode, |work| work.written_bytes += bytes);
+        self.count(request, |work| work.written_bytes += bytes);
     }
 
     fn operations(&self, verb: Verb) -> u64 {

@@ -3,9 +3,13 @@
 use crate::answer::Answers;
 use dfs_client::{ActivitySource, Dfs};
 use dfs_host::clock::Clock;
-use dfs_proto::activity::{ActivityReport, Reporter, Waiting};
+use dfs_proto::activity::{ActivityReport, Reporter, Users, Waiting};
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::{mem, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// The pause between two reports of the users.
+const USERS_INTERVAL: Duration = Duration::from_secs(2);
 
 struct Activity {
     dfs: Dfs,
@@ -28,6 +32,19 @@ pub(super) fn start(
     });
     dfs.report_activity(&source);
     source
+}
+
+/// Reports the busiest users until it is dropped. An idle mount sends one empty report.
+pub(super) async fn report_users(dfs: Dfs, answers: Answers) {
+    let (mut since, mut was_idle) = (Instant::now(), true);
+    loop {
+        sleep(USERS_INTERVAL).await;
+        let span = mem::replace(&mut since, Instant::now()).elapsed();
+        let busiest = answers.metrics.users.take();
+        if !mem::replace(&mut was_idle, busiest.is_empty()) || !busiest.is_empty() {
+            dfs.report_users(Users { span, busiest }).await;
+        }
+    }
 }
 
 impl ActivitySource for Activity {

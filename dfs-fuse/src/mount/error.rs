@@ -32,6 +32,9 @@ pub(crate) enum MountError {
         /// The last error.
         why: String,
     },
+    /// A part of the mounted path is no directory.
+    #[error("in the file system, {0:?} {1}")]
+    Subdir(String, &'static str),
     /// The files of the identity are unusable.
     #[error("{0}")]
     Identity(String),
@@ -52,7 +55,7 @@ pub(crate) enum MountError {
     Handover(#[from] HandoverError),
     /// The new settings differ in a way that the kernel cannot follow.
     #[error(
-        "`clone-fd` and the kernel's options, such as ro and noexec, need a new mount: restore the settings, or unmount and mount again"
+        "`subdir`, mapped ids, `clone-fd` and the kernel's options, such as ro and noexec, need a new mount: restore the settings, or unmount and mount again"
     )]
     NeedsNewMount,
 }

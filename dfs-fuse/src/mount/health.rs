@@ -3,7 +3,14 @@
 use dfs_client::Dfs;
 use dfs_host::{boot, version};
 use dfs_proto::mount::{Ending, Lineage, MountHealth};
-use std::{path::Path, time::Duration};
+use std::{
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
@@ -45,7 +52,7 @@ impl Reporter {
     }
 
     /// Runs until it is dropped.
-    pub(super) async fn run(self) {
+    pub(super) async fn run(self, is_stale: Arc<AtomicBool>) {
         let (mut recorded, mut recorded_at) = (None, Instant::now());
         let mut sent_at = Instant::now();
         loop {
@@ -54,8 +61,11 @@ impl Reporter {
             }
             let mut health = self.present();
             health.has_unsent = sent_at.elapsed() >= UNSENT_AFTER;
+            // A new leader does not know that a mount is stale, so each turn repeats it.
+            let is_stale = is_stale.load(Ordering::Relaxed);
+            health.ending = is_stale.then_some(Ending::Stale);
             let report = self.0.session_id().map(|session| (session, health));
-            let is_due = report != recorded || recorded_at.elapsed() >= REPEAT;
+            let is_due = is_stale || report != recorded || recorded_at.elapsed() >= REPEAT;
             if let Some((session, health)) = report.clone().filter(|_| is_due)
                 && self.0.describe_mount(session, health).await
             {

@@ -18,5 +18,6 @@ mod report;
 mod requests;
 mod serve;
 mod start;
+mod subdir;
 mod succeed;
 mod supervisor;

@@ -4,11 +4,14 @@
 //! is rejected, to catch typos, unless `sloppy` is among them. No text but a checked SELinux label
 //! reaches the kernel or fusermount3, which prevents injection.
 
-use crate::{past::View, settings::Settings};
-use dfs_host::{monitor::MetricsAddress, settings::parse_bytes};
+use crate::{ids::IdMap, past::View, settings::Settings};
+use dfs_host::{
+    monitor::MetricsAddress,
+    settings::{Finding, parse_bytes, parse_path},
+};
 use dfs_proto::name::Name;
 use nix::mount::MsFlags;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Parsed mount options.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,18 +26,25 @@ pub(crate) struct MountOptions {
     pub(crate) plain_source: bool,
     /// The mount shows one snapshot.
     pub(crate) is_past: bool,
+    /// The mount shows a subdirectory, so no earlier release may continue it.
+    has_subdir: bool,
     /// Watchers get events for the changes of other mounts.
     pub(crate) notify: bool,
     /// The SELinux label of all files.
     pub(crate) context: Option<String>,
+    /// The swapped users and groups.
+    pub(crate) ids: IdMap,
 }
 
 impl MountOptions {
     /// The options that only a new mount can change.
     pub(crate) fn fixed(&self) -> (u64, bool) {
-        // No flag of mount(2) has the top bit.
+        // No flag of mount(2) has the top bits.
         (
-            self.flags.bits() | u64::from(self.is_past) << 63,
+            self.flags.bits()
+                | self.ids.digest() << 32
+                | u64::from(self.is_past) << 63
+                | u64::from(self.has_subdir) << 62,
             self.private,
         )
     }
@@ -49,12 +59,22 @@ impl MountOptions {
 
 /// An unknown mount option.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the mount option {0:?} is not known; `dfs-fuse --help` lists those that are")]
+#[error("the mount option {:?} {}", .0, fault(.0))]
 pub(crate) struct UnknownOption(pub String);
+
+fn fault(option: &str) -> &'static str {
+    match option.starts_with("map_") {
+        true => {
+            "is invalid; write map_user=LOCAL:CLUSTER or map_group=LOCAL:CLUSTER, with numbers above 0 that no other pair has"
+        }
+        false => "is not known; `dfs-fuse --help` lists those that are",
+    }
+}
 
 /// Options that user space handles, or that restate a default.
 const IGNORED: &[&str] = &[
     "_netdev",
+    "acl",
     "allow_other",
     "auto",
     "default_permissions",
@@ -67,6 +87,7 @@ const IGNORED: &[&str] = &[
     "owner",
     "silent",
     "user",
+    "user_xattr",
     "users",
 ];
 
@@ -78,8 +99,10 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         private: false,
         plain_source: false,
         is_past: false,
+        has_subdir: false,
         notify: false,
         context: None,
+        ids: IdMap::default(),
     };
     let sloppy = options.iter().any(|option| option.trim() == "sloppy");
     let mut rest = options.iter().map(|option| option.trim()).peekable();
@@ -112,9 +135,14 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
             // mount(8) consumes `private` as a propagation flag.
             "owner_only" | "private" => read.private = true,
             "notify" => read.notify = true,
+            _ if option.starts_with("map_") => read
+                .ids
+                .add(option)
+                .ok_or_else(|| UnknownOption(option.to_owned()))?,
             "plain_source" => read.plain_source = true,
             _ if identity_in(option).is_some() || metrics_in(option).is_some() => {}
-            _ if cache_dir_in(option).is_some() || cache_size_in(option).is_some() => {}
+            _ if value_of("cache-dir", option).is_some() => {}
+            _ if value_of("cache-size", option).is_some_and(|size| parse_bytes(size).is_ok()) => {}
             _ if snapdir_in(option).is_some() || at_in(option).is_some() => {}
             _ => match flag(option) {
                 Some((flag, set)) => read.flags.set(flag, set),
@@ -149,27 +177,34 @@ fn metrics_in(option: &str) -> Option<MetricsAddress> {
     option.trim().strip_prefix("metrics=")?.parse().ok()
 }
 
-/// The folder and the size of the disk cache, as far as they are set.
-pub(crate) fn disk_cache(settings: &Settings) -> (Option<&Path>, Option<u64>) {
-    let last = || settings.options.iter().rev().map(|option| option.trim());
-    (
-        last()
-            .find_map(cache_dir_in)
-            .or(settings.cache_dir.as_deref()),
-        last().find_map(cache_size_in).or(settings.cache_size),
-    )
+/// The value of an option that restates a setting. Its key may have `_` for `-`.
+fn value_of<'a>(key: &str, option: &'a str) -> Option<&'a str> {
+    let (name, value) = option.trim().split_once('=')?;
+    (name.replace('_', "-") == key && !value.is_empty()).then_some(value)
 }
 
-fn cache_dir_in(option: &str) -> Option<&Path> {
-    let (key, folder) = option.split_once('=')?;
-    (matches!(key, "cache_dir" | "cache-dir") && !folder.is_empty()).then(|| Path::new(folder))
-}
-
-fn cache_size_in(option: &str) -> Option<u64> {
-    let (key, size) = option.split_once('=')?;
-    parse_bytes(size)
-        .ok()
-        .filter(|_| matches!(key, "cache_size" | "cache-size"))
+/// The folder and the size of the disk cache, as far as they are set. An error turns the cache off,
+/// because a mount at boot must not fail for it.
+pub(crate) fn disk_cache(settings: &Settings) -> Result<(Option<PathBuf>, Option<u64>), Finding> {
+    let last = |key| {
+        settings
+            .options
+            .iter()
+            .rev()
+            .find_map(|one| value_of(key, one))
+    };
+    let off = |why| {
+        Finding::warning(
+            &["options"],
+            format!("the disk cache is off: cache_dir: {why}"),
+        )
+    };
+    let folder = last("cache-dir").map(parse_path).transpose().map_err(off)?;
+    let bytes = last("cache-size").and_then(|size| parse_bytes(size).ok());
+    Ok((
+        folder.or(settings.cache_dir.clone()),
+        bytes.or(settings.cache_size),
+    ))
 }
 
 fn snapdir_in(option: &str) -> Option<Option<Name>> {
@@ -199,6 +234,7 @@ fn at(settings: &Settings) -> Option<&str> {
 /// Parses a mount's options. A snapshot is read-only, and has no set-user-id programs or devices.
 pub(crate) fn of(settings: &Settings) -> Result<MountOptions, UnknownOption> {
     let mut options = read(&settings.options)?;
+    options.has_subdir = settings.subdir().is_some();
     if at(settings).is_some() {
         options.flags |= MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         options.is_past = true;
@@ -280,7 +316,7 @@ mod tests {
 
     #[test]
     fn fstab_options_are_accepted() {
-        let read = read_all("defaults,_netdev,noatime,ro,rw,x-systemd.automount,nofail");
+        let read = read_all("defaults,acl,_netdev,noatime,ro,rw,x-systemd.automount,nofail");
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
         assert_eq!(read.expect("all known").flags, flags);
         let read = read_all("noatime,relatime").expect("all known");

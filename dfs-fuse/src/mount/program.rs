@@ -127,6 +127,14 @@ fn review(settings: &Settings) -> Vec<Finding> {
     if let Err(error) = options::check(&settings.options) {
         findings.push(Finding::error(&["options"], error));
     }
+    findings.extend(match options::disk_cache(settings) {
+        Ok((_, Some(bytes @ 1..))) => match settings.cache_size == Some(bytes) {
+            true => Finding::small("cache-size", bytes, 4 << 20),
+            false => Finding::small("options", bytes, 4 << 20).map(|it| it.of("cache_size")),
+        },
+        Ok(_) => None,
+        Err(finding) => Some(finding),
+    });
     if options::of(settings)
         .is_ok_and(|options| options.notify && options.flags.contains(MsFlags::MS_RDONLY))
     {

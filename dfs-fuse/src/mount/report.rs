@@ -117,6 +117,7 @@ fn report(dfs: &Dfs, answers: &Answers) -> MountReport {
         requests: requests.collect(),
         requests_total: answers.board.len() as u64,
         waits: waits.collect(),
+        disk_cache: dfs.disk_cache(),
         lineage: answers.metrics.lineage.get().cloned().unwrap_or_default(),
     }
 }

@@ -14,7 +14,7 @@ use super::{
     inside::leads_into,
     notify,
     options::{self, MountOptions},
-    relay, report, requests,
+    relay, report, requests, subdir,
 };
 use crate::{
     accesses::Counted,
@@ -45,7 +45,7 @@ use fuser::{Config, Session, SessionACL};
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     thread,
     time::Duration,
 };
@@ -105,8 +105,8 @@ impl Process {
 
     fn cache_on_disk(&self, dfs: &Dfs, options: &MountOptions, dir: &Path) {
         const USUAL_BYTES: u64 = 10 << 30;
-        let (folder, bytes) = options::disk_cache(&self.settings);
-        let Some(bytes @ 1..) = bytes.or(folder.and(Some(USUAL_BYTES))) else {
+        let (folder, bytes) = options::disk_cache(&self.settings).unwrap_or_default();
+        let Some(bytes @ 1..) = bytes.or(folder.as_ref().map(|_| USUAL_BYTES)) else {
             return;
         };
         // A node of Kubernetes has one mount of each kind.
@@ -115,12 +115,7 @@ impl Process {
         } else {
             "cache"
         };
-        let folder = match folder {
-            Some(folder) => std::path::absolute(folder).ok(),
-            None => self
-                .unsent_folder(dir)
-                .map(|unsent| unsent.with_file_name(name)),
-        };
+        let folder = folder.or_else(|| Some(self.unsent_folder(dir)?.with_file_name(name)));
         match folder.filter(|folder| !leads_into(folder, dir)) {
             Some(folder) => dfs.cache_on_disk(&folder, bytes),
             None => tracing::warn!(
@@ -145,6 +140,8 @@ pub(super) struct Parts {
     lock_attempts: Arc<RwLock<()>>,
     /// Nothing moves in a mount of the past.
     follower: Option<Arc<Follower>>,
+    /// Whether the mounted subdirectory has left its path.
+    is_stale: Arc<AtomicBool>,
     /// Background work that ends with the mount.
     pub(super) tasks: Vec<AbortOnDropHandle<()>>,
 }
@@ -176,6 +173,17 @@ impl Parts {
             (Counted::of(options.flags), options::view(settings, options)),
         );
         adapter.terms.options = options.fixed();
+        options.ids.install();
+        let mut tasks = vec![
+            task::spawn(adapter.past.clone().run()),
+            task::spawn(adapter.root.clone().follow()),
+        ];
+        let is_stale = Arc::<AtomicBool>::default();
+        if let Some(path) = settings.subdir() {
+            let shown = (path.to_owned(), options.is_past);
+            let work = subdir::follow(dfs.clone(), shown, invalidator.clone(), is_stale.clone());
+            tasks.push(task::spawn(work));
+        }
         let (files, lock_attempts) = (adapter.files(), adapter.lock_attempts.clone());
         (
             Parts {
@@ -185,10 +193,8 @@ impl Parts {
                 files,
                 lock_attempts,
                 follower: (!options.is_past).then(|| adapter.follower.clone()),
-                tasks: vec![
-                    AbortOnDropHandle::new(task::spawn(adapter.past.clone().run())),
-                    AbortOnDropHandle::new(task::spawn(adapter.root.clone().follow())),
-                ],
+                is_stale,
+                tasks: tasks.into_iter().map(AbortOnDropHandle::new).collect(),
             },
             adapter,
         )
@@ -223,9 +229,10 @@ pub(super) async fn run(
     answers.metrics.lineage.get_or_init(|| lineage);
     let _activity = activity::start(dfs, answers, process.clock.clone());
     let waiting = report::listen_for_outcome(&point.device);
-    let reports = AbortOnDropHandle::new(task::spawn(futures::future::join4(
+    let reports = AbortOnDropHandle::new(task::spawn(futures::future::join5(
+        activity::report_users(dfs.clone(), answers.clone()),
         futures::future::OptionFuture::from(
-            (!process.settings.tethered).then(|| health.clone().run()),
+            (!process.settings.tethered).then(|| health.clone().run(parts.is_stale.clone())),
         ),
         relay::serve(point.device.clone(), dir.to_owned(), dfs.clone()),
         report::serve(point.device.clone(), dfs.clone(), answers.clone()),

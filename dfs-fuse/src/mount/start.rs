@@ -9,6 +9,7 @@ use super::{
     options::{self, MountOptions},
     point,
     serve::{Parts, Process, Serving, blocking, client_settings, config, serve},
+    subdir,
 };
 use crate::{adapter::Adapter, root::Root, settings::Settings};
 use dfs_client::{Dfs, Error, Journal};
@@ -119,7 +120,7 @@ async fn attach(
     options: MountOptions,
     mut adapter: Adapter,
 ) -> Result<Session<Adapter>, MountError> {
-    let (master, config) = (settings.master.join(","), config(settings));
+    let (master, config) = (settings.source(), config(settings));
     let may_be_covered = settings.retry;
     blocking(move || {
         if may_be_covered {
@@ -161,7 +162,7 @@ async fn await_master(
     if let Ok(connected) = timeout(settings.boot_wait, &mut connecting).await {
         return connected;
     }
-    let (on, master) = (dir.to_owned(), settings.master.join(","));
+    let (on, master) = (dir.to_owned(), settings.source());
     let options = options::of(settings)?;
     if !is_covered {
         blocking(move || Ok(point::cover(&on, &master, &options)?)).await?;
@@ -224,7 +225,7 @@ async fn connect(
             () = shutdown.cancelled() => return Ok(None),
         };
         match connected {
-            Ok(Ok(dfs)) => return Ok(Some(dfs)),
+            Ok(Ok(dfs)) => return enter(process, dfs).await,
             Ok(Err(error @ Error::NotAnAddress(_))) => return Err(error.into()),
             Ok(Err(Error::Refused(FsError::Denied(why)))) if !settings.retry => {
                 return Err(MountError::Refused(why));
@@ -248,6 +249,20 @@ async fn connect(
             () = shutdown.cancelled() => return Ok(None),
         }
     }
+}
+
+/// Finds the subdirectory, if one is set. Ends the session after a failure or a shutdown.
+async fn enter(process: &Process, dfs: Dfs) -> Result<Option<Dfs>, MountError> {
+    let Some(path) = process.settings.subdir() else {
+        return Ok(Some(dfs));
+    };
+    let entering = subdir::enter(&dfs, path, process.settings.retry);
+    let entered = process.shutdown.run_until_cancelled(entering).await;
+    if !matches!(entered, Some(Ok(()))) {
+        // The session has made no change.
+        let _ = dfs.shutdown(process.settings.wait).await;
+    }
+    Ok(entered.transpose()?.map(|()| dfs))
 }
 
 /// Returns after `wait`, with the errors of a dial to each master: a cancelled client does not report its

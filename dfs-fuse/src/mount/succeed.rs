@@ -11,13 +11,13 @@ use super::{
 use crate::{
     answer::Answers,
     past::Past,
-    record::{Record, Terms},
+    record::{Record, Subdir, Terms},
     root::Root,
     settings::Settings,
+    top,
 };
 use dfs_client::{Dfs, HandoverError, Journal, Resumed, Successor};
 use dfs_host::{settings::Pinned, task, version};
-use dfs_proto::id::InodeId;
 use fuser::{Session, SessionACL};
 use std::{
     fs::{self, File},
@@ -84,6 +84,10 @@ impl<'a> Heir<'a> {
             process.keyring()?,
             journal.clone(),
         )?;
+        let subdir: Option<Subdir> = journal.read().map_err(HandoverError::from)?.pop();
+        if subdir.as_ref().map(|subdir| &*subdir.path) != process.settings.subdir() {
+            return Err(MountError::NeedsNewMount);
+        }
         Ok(Heir {
             process,
             point,
@@ -126,6 +130,13 @@ impl<'a> Heir<'a> {
         predecessor: Option<i32>,
         stopped: impl Future<Output = ()>,
     ) -> Result<Option<Serving>, MountError> {
+        // Until its end, the predecessor may have taken another directory.
+        if let Some(Subdir { inode, path }) =
+            self.journal.read().map_err(HandoverError::from)?.pop()
+        {
+            self.client.set_top(inode, &path);
+            top::set(inode);
+        }
         let (has_store, is_saving) = (self.process.settings.fd_store.is_some(), Notify::new());
         let mut resuming = pin!(self.take_over(predecessor, is_saving.notified()));
         tokio::select! {
@@ -251,5 +262,5 @@ async fn complete(settings: Settings, dfs: Dfs, answers: Answers, predecessor: O
         }
     };
     // This result serves in an outage. After an error, the next request fetches it.
-    let _ = tokio::join!(dfs.statfs(InodeId::ROOT), monitor);
+    let _ = tokio::join!(dfs.statfs(top::get()), monitor);
 }

@@ -10,6 +10,7 @@ use super::{
     visitor::{Site, Visitor},
 };
 use crate::forget::{Invalidator, Place, Step};
+use crate::top;
 use dfs_client::{Dfs, Error};
 use dfs_proto::{attr::FileKind, error::FsError, id::InodeId, name::Name};
 use futures::future::join_all;
@@ -140,7 +141,7 @@ impl Follower {
     fn may_have_moved(&self, inode: InodeId) -> bool {
         let known = self.invalidator.places().of(inode);
         match known {
-            _ if inode == InodeId::ROOT => false,
+            _ if inode == top::get() => false,
             Some((Some((parent, name)), is_sure)) => {
                 !is_sure || self.dfs.try_named(parent, &name) != Some(inode)
             }
@@ -175,7 +176,7 @@ impl Follower {
         };
         // The root's attributes do not wait for a master.
         let outage = async {
-            while inode != InodeId::ROOT || !self.dfs.is_cut_off() {
+            while inode != top::get() || !self.dfs.is_cut_off() {
                 sleep(OUTAGE_POLL).await;
             }
         };
@@ -202,7 +203,7 @@ impl Follower {
     async fn follow_mount_points<'a>(&'a self, tour: &mut Tour<'a>) {
         let Some(site) = self.site.get() else { return };
         for path in used::mount_points(&site.device) {
-            let mut at = InodeId::ROOT;
+            let mut at = top::get();
             for name in Vec::from_iter(path.iter().flat_map(|name| Name::new(name.as_bytes()))) {
                 let place = (at, name);
                 let known = self.invalidator.places().at(&place);
@@ -310,7 +311,12 @@ impl Follower {
     /// The places of a directory and of its ancestors; `None` if one of them has moved meanwhile.
     async fn path(&self, mut inode: InodeId) -> Result<Option<Vec<(InodeId, Place)>>, Error> {
         let mut path = Vec::new();
-        while inode != InodeId::ROOT {
+        let first = inode;
+        while inode != top::get() {
+            if inode == InodeId::ROOT {
+                // The directory has left the mounted one.
+                return Err(FsError::Stale(first).into());
+            }
             let is_new = path.iter().all(|(below, _)| *below != inode);
             let Some(place) = self.place(inode).await?.filter(|_| is_new) else {
                 return Ok(None);

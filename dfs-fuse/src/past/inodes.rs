@@ -2,6 +2,7 @@
 //!
 //! Directories and open files are in the journal. Any other inode is looked up before each use.
 
+use crate::top;
 use bytes::Bytes;
 use dfs_client::Journal;
 use dfs_host::journal::{Recorded, Topic};
@@ -125,7 +126,7 @@ impl Inodes {
 
     pub(super) fn forget(&self, number: u64, lookups: u64) {
         let mut all = self.0.lock();
-        if let Some((_, left)) = all.get_mut(&number).filter(|_| number != InodeId::ROOT.0) {
+        if let Some((_, left)) = all.get_mut(&number).filter(|_| number != top::get().0) {
             *left = left.saturating_sub(lookups);
             if *left == 0 {
                 all.remove(&number);

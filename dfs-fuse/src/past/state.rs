@@ -9,6 +9,7 @@ use crate::{
     answer::{Answers, Refuse, Request},
     handles::Handles,
     metrics::Verb,
+    top,
 };
 use dfs_client::{Dfs, Error, PastFile};
 use dfs_host::{
@@ -130,7 +131,7 @@ impl Past {
         let Some(at) = &self.view.at else {
             return Ok(());
         };
-        let base = InodeId::ROOT;
+        let base = top::get();
         let snapshot = match at.strip_prefix('/').and_then(|number| number.parse().ok()) {
             Some(number) => number,
             None => {
@@ -181,7 +182,7 @@ impl Past {
             past.inodes.inherit(places, past.dfs.journal());
             if let Some(snapshot) = past
                 .inodes
-                .get(InodeId::ROOT.0)
+                .get(top::get().0)
                 .and_then(|root| root.place.tree.snapshot)
             {
                 past.whole.get_or_init(|| past.pins.hold(snapshot, None));
@@ -271,7 +272,7 @@ impl Past {
 
     /// A known inode. The kernel answers ESTALE with a new lookup.
     pub(super) fn known<R: Refuse>(&self, inode: INodeNo, reply: R) -> Option<(Arc<Inode>, R)> {
-        match self.inodes.get(inode.0) {
+        match self.inodes.get(top::inode(inode).0) {
             Some(inode) => Some((inode, reply)),
             None => {
                 reply.refuse(Errno::ESTALE);

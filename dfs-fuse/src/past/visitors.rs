@@ -1,5 +1,6 @@
 //! The users that read the past, with their groups.
 
+use crate::ids;
 use dfs_client::Program;
 use dfs_host::procfs::{self, status_field};
 use dfs_proto::service::User;
@@ -31,12 +32,10 @@ impl Visitor {
         let status = (uid != 0).then(|| procfs::read(id, "status")).flatten();
         // A kernel thread, as of overlayfs or nfsd, may act with other credentials than its own.
         let is_own = |status: &String| {
-            status_field(status, "Uid").split_whitespace().last() == Some(&uid.to_string())
+            status_field(status, "Uid").split_whitespace().last()
+                == Some(&ids::user(uid).to_string())
         };
-        let groups = status.filter(is_own).map(|status| {
-            let listed = status_field(&status, "Groups").split_whitespace();
-            Vec::from_iter(listed.filter_map(|group| group.parse().ok()))
-        });
+        let groups = status.filter(is_own).map(|status| ids::groups_in(&status));
         let groups = groups.filter(|groups| groups.len() <= GROUPS_MAX);
         Visitor { uid, gid, groups }
     }

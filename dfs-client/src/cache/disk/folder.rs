@@ -5,7 +5,10 @@
 
 use dfs_proto::checksum::Crc32c;
 use lru::LruCache;
-use nix::sys::{stat::futimens, statvfs::fstatvfs, time::TimeSpec};
+use nix::{
+    sys::{stat::futimens, statvfs::fstatvfs, time::TimeSpec},
+    unistd::{AccessFlags, access},
+};
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, File, Permissions},
@@ -101,6 +104,16 @@ fn scan(file: &File, file_length: u64) -> io::Result<Index> {
         }
     }
     Ok(index)
+}
+
+/// Fails if this process could not make or write the folder. Changes nothing.
+pub(super) fn check(path: &Path) -> io::Result<()> {
+    let nearest = path.ancestors().find(|above| above.exists());
+    let wanted = AccessFlags::W_OK | AccessFlags::X_OK;
+    Ok(access(
+        &nearest.unwrap_or(Path::new(".")).join("."),
+        wanted,
+    )?)
 }
 
 impl Folder {

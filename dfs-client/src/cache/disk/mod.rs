@@ -5,7 +5,7 @@ mod folder;
 use super::Run;
 use crate::link::Master;
 use bytes::Bytes;
-use dfs_proto::{id::BlockId, session::distance::EpochTimes};
+use dfs_proto::{id::BlockId, mount::DiskCacheReport, session::distance::EpochTimes};
 use folder::{Folder, Tagged};
 use std::{
     io,
@@ -55,6 +55,7 @@ pub(crate) struct DiskCache {
     jobs: SyncSender<Job>,
     unwritten: Arc<Semaphore>,
     is_stuck: Arc<AtomicBool>,
+    report: Arc<parking_lot::Mutex<DiskCacheReport>>,
 }
 
 impl DiskCache {
@@ -68,9 +69,20 @@ impl DiskCache {
                 .map(ToString::to_string)
                 .unwrap_or_default(),
         );
-        let flag = is_stuck.clone();
+        // The folder opens at the first read, because a predecessor may still hold its lock.
+        let failure = folder::check(&path).err().map(|error| error.to_string());
+        match &failure {
+            Some(error) => tracing::warn!("reads bypass the disk cache {path:?} for now: {error}"),
+            None => tracing::info!(?path, bytes_max, "the disk cache is on"),
+        }
+        let report = Arc::new(parking_lot::Mutex::new(DiskCacheReport {
+            folder: path.to_string_lossy().into_owned(),
+            bytes_max,
+            failure,
+        }));
+        let (flag, shared) = (is_stuck.clone(), report.clone());
         let thread = std::thread::Builder::new().name("disk-cache".to_owned());
-        if let Err(error) = thread.spawn(move || work(&path, bytes_max, &queue, &flag)) {
+        if let Err(error) = thread.spawn(move || work(&path, &shared, &queue, &flag)) {
             tracing::warn!("the disk cache is off: {error}");
         }
         DiskCache {
@@ -79,7 +91,12 @@ impl DiskCache {
             jobs,
             unwritten: Arc::new(Semaphore::new(UNWRITTEN_BYTES_MAX)),
             is_stuck,
+            report,
         }
+    }
+
+    pub(crate) fn report(&self) -> DiskCacheReport {
+        self.report.lock().clone()
     }
 
     /// Returns a block's key. A new session or leader voids the tags, because a restore brings one.
@@ -146,7 +163,13 @@ impl DiskCache {
 }
 
 /// Runs the jobs. Opens the folder at the first one, and again after an error.
-fn work(path: &Path, bytes_max: u64, jobs: &Receiver<Job>, is_stuck: &AtomicBool) {
+fn work(
+    path: &Path,
+    report: &parking_lot::Mutex<DiskCacheReport>,
+    jobs: &Receiver<Job>,
+    is_stuck: &AtomicBool,
+) {
+    let bytes_max = report.lock().bytes_max;
     let (mut folder, mut retry_at, mut logged) = (None, Instant::now(), None);
     loop {
         let job: Job = match jobs.recv_timeout(SWEEP_INTERVAL) {
@@ -160,8 +183,9 @@ fn work(path: &Path, bytes_max: u64, jobs: &Receiver<Job>, is_stuck: &AtomicBool
                 .take()
                 .map_or_else(|| Folder::open(path, bytes_max), Ok);
             match opened.and_then(|mut open| job(&mut open).map(|()| open)) {
-                Ok(open) => folder = Some(open),
+                Ok(open) => (folder, report.lock().failure) = (Some(open), None),
                 Err(error) => {
+                    report.lock().failure = Some(error.to_string());
                     retry_at = Instant::now() + RETRY_INTERVAL.max(began.elapsed() * 10);
                     if logged.replace(error.kind()) != Some(error.kind()) {
                         tracing::warn!("reads bypass the disk cache {path:?} for now: {error}");

@@ -2,12 +2,13 @@
 
 use super::{Lane, Master, REPORT_MAX};
 use dfs_proto::{
+    activity::Users,
     error::FsError,
     id::{InodeId, SessionId},
-    mount::MountHealth,
+    mount::{Ending, MountHealth},
     session::BadReplica,
     view::Space,
-    wire::{Revised, UPKEEP_REVISION, within},
+    wire::{Revised, SUBDIR_REVISION, UPKEEP_REVISION, USERS_REVISION, within},
 };
 use std::time::Duration;
 
@@ -29,16 +30,29 @@ impl Master {
     }
 
     /// Sends a mount's report within a session. Returns whether the master has recorded it.
-    pub(crate) async fn describe_mount(&self, session: SessionId, health: MountHealth) -> bool {
+    pub(crate) async fn describe_mount(&self, session: SessionId, mut health: MountHealth) -> bool {
         let Ok((target, Revised { client, revision })) = self.dial(Lane::Requests).await else {
             return false;
         };
+        health
+            .ending
+            .take_if(|ending| *ending == Ending::Stale && revision < SUBDIR_REVISION);
         let reply = async {
             client
                 .describe_mount(within(REPORT_MAX), session, health)
                 .await
         };
         revision >= UPKEEP_REVISION && matches!(target.call(reply).await, Ok(Ok(())))
+    }
+
+    /// Sends a mount's busiest users.
+    pub(crate) async fn report_users(&self, session: SessionId, users: Users) {
+        if let Ok((target, Revised { client, revision })) = self.dial(Lane::Requests).await
+            && revision >= USERS_REVISION
+        {
+            let reply = client.report_users(within(REPORT_MAX), session, users);
+            let _ = target.call(reply).await;
+        }
     }
 
     /// Reports unreadable replicas, best effort. A new failure causes a new report.

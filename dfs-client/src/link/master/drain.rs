@@ -56,7 +56,7 @@ impl Master {
     /// Like [`Master::follow_backlog`] for a query. The collection of dirty pages waits for reads.
     pub(super) async fn follow_for(&self, what: &str, inodes: &[InodeId]) -> Result<(), Error> {
         // It also waits for a successor's cache holder, which needs the root to attach.
-        let is_attaching = inodes == [InodeId::ROOT]
+        let is_attaching = (inodes == [InodeId::ROOT] || inodes == [self.top.lock().0])
             && self
                 .attached
                 .get()

@@ -13,7 +13,7 @@ use dfs_proto::{
     service::MasterClient,
     session::Holdings,
     timing::Timing,
-    wire::{MACHINES_REVISION, Revised},
+    wire::{MACHINES_REVISION, Revised, SQUASH_REVISION},
 };
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -66,6 +66,7 @@ impl Master {
             },
             read_only: record.read_only,
             squash: record.squash,
+            squashes_root: false.into(),
             ended: CancellationToken::new(),
             window: Window::after(self.journal.first_number(), self.journal.clone()),
             tickets: Tickets::new(record.id, self.journal.first_number()),
@@ -86,6 +87,19 @@ impl Master {
         *self.session.write() = Some(session.clone());
         self.record(&session, |own| own.cached_until = record.cached_until);
         session
+    }
+
+    /// Fetches the extent of the root squash, which neither a grant nor a record has.
+    pub(crate) async fn learn_squash(&self, session: &Session) -> Result<(), Error> {
+        let send = |Revised { client, revision }: Revised<MasterClient>, context| async move {
+            match revision {
+                SQUASH_REVISION.. => client.squashes_root(context).await,
+                _ => Ok(Ok(false)),
+            }
+        };
+        let is_full = session.squash && self.until_answered("the rights", None, send).await?;
+        session.squashes_root.store(is_full, Ordering::Release);
+        Ok(())
     }
 
     /// Fetches a page of the session's open inodes.

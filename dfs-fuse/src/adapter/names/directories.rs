@@ -1,16 +1,25 @@
 //! Requests that list a directory: opendir, readdir and readdirplus.
 
 use crate::{
-    adapter::shared::Adapter,
+    adapter::{
+        shared::{Adapter, asked},
+        squash::{Need, Squash},
+    },
     listing::{BareReply, Names, OpenDirectory},
+    metrics::Verb,
     reading::Page,
     record::Record,
+    top,
 };
-use dfs_proto::id::InodeId;
+use dfs_client::Error;
+use dfs_proto::{error::FsError, id::InodeId};
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, OpenFlags, ReplyDirectoryPlus, ReplyOpen, Request,
 };
 use std::sync::atomic::Ordering;
+
+/// The handle of a top that root may not list. Unmounts, syncs and nudges must still open it.
+const UNLISTABLE: FileHandle = FileHandle(u64::MAX >> 1);
 
 impl Adapter {
     /// Opens a directory, and chooses whether the kernel caches its listing.
@@ -24,7 +33,11 @@ impl Adapter {
             return self.past.open_directory(inode, reply);
         }
         let counted = self.counted.directory(flags.0);
-        let inode = InodeId(inode.0);
+        let squash = self.squash();
+        if squash.applies() {
+            return self.open_squashed(squash, inode, counted, reply);
+        }
+        let inode = top::inode(inode);
         let flags = match self.reader.opens(inode) {
             Names::Asked => FopenFlags::empty(),
             Names::Kept => FopenFlags::FOPEN_CACHE_DIR,
@@ -37,6 +50,23 @@ impl Adapter {
         );
     }
 
+    /// Opens a directory for a squashed root, without the listing that the kernel has cached for other users.
+    fn open_squashed(&self, squash: Squash, inode: INodeNo, counted: bool, reply: ReplyOpen) {
+        let (asked, all) = (asked(Verb::Readdir, inode), self.directories.clone());
+        let handle = self.next_directory.fetch_add(1, Ordering::Relaxed);
+        let directory = self.record_directory(handle, asked.inode, false, counted);
+        let work = async move {
+            match squash.check(asked.inode, Need::Read).await {
+                Err(Error::Refused(FsError::Denied(_))) if inode == INodeNo::ROOT => Ok(None),
+                checked => checked.map(|()| Some(directory)),
+            }
+        };
+        self.answers.later(asked, reply, work, move |reply, open| {
+            let handle = open.map_or(UNLISTABLE, |directory| all.insert(handle, directory));
+            reply.opened(handle, FopenFlags::empty());
+        });
+    }
+
     /// Stores an open directory, also in the journal.
     pub(in crate::adapter) fn hold_directory(
         &self,
@@ -45,6 +75,17 @@ impl Adapter {
         kept: bool,
         counted: bool,
     ) -> FileHandle {
+        let directory = self.record_directory(handle, inode, kept, counted);
+        self.directories.insert(handle, directory)
+    }
+
+    fn record_directory(
+        &self,
+        handle: u64,
+        inode: InodeId,
+        kept: bool,
+        counted: bool,
+    ) -> OpenDirectory {
         let mut directory = OpenDirectory::new(inode, kept, counted);
         directory.handle = Some(self.dfs.open_directory(inode));
         directory.record = self.dfs.journal().write(&Record::Directory {
@@ -53,7 +94,7 @@ impl Adapter {
             kept,
             counted,
         });
-        self.directories.insert(handle, directory)
+        directory
     }
 
     /// Replies with the entries from `offset`.
@@ -63,6 +104,7 @@ impl Adapter {
         }
         match self.directories.get(handle) {
             Some(directory) => self.reader.read(&self.answers, directory, offset, page),
+            None if handle == UNLISTABLE => page.refuse(Errno::EACCES),
             None => page.refuse(Errno::EBADF),
         }
     }
@@ -76,7 +118,7 @@ impl Adapter {
         reply: ReplyDirectoryPlus,
     ) {
         let (callers, now) = (&self.reader.callers, self.reader.clock.monotonic());
-        let wants_attrs = || callers.wants_attrs(request.pid(), InodeId(inode.0), now);
+        let wants_attrs = || callers.wants_attrs(request.pid(), top::inode(inode), now);
         match &self.device {
             Some(device) if self.past.holds(handle) || offset > 0 && !wants_attrs() => {
                 let bare = BareReply::new(device.clone(), request.request_id(), reply);

@@ -1,7 +1,7 @@
 //! The calls that the kernel repeats after ESTALE. The results of their lookups stay usable.
 
 use super::outage::Lookup;
-use crate::{adapter::shared::Adapter, answer::Request as Asked};
+use crate::{adapter::shared::Adapter, answer::Request as Asked, top};
 use bytes::Bytes;
 use dfs_client::{Dfs, Error};
 use dfs_host::task;
@@ -23,7 +23,7 @@ impl Adapter {
     /// Turns a lookup in a removed directory into ENOENT, unless a stale entry may have led there. The
     /// kernel does not retry the lookup of a name that it is about to make.
     pub(super) fn refusal_in(&self, directory: InodeId) -> impl FnOnce(Error) -> Error + use<> {
-        let is_current = directory != InodeId::ROOT && self.invalidator.has_no_names();
+        let is_current = directory != top::get() && self.invalidator.has_no_names();
         move |error| match error {
             Error::Refused(FsError::Stale(_)) if is_current => FsError::NotFound.into(),
             other => other,

@@ -5,6 +5,7 @@ use crate::{
     fair,
     mount::{channel::Point, options},
     settings::Settings,
+    top,
 };
 use dfs_client::Dfs;
 use dfs_host::task;
@@ -56,7 +57,7 @@ pub(in crate::mount) fn start(
         added: Vec::new(),
         added_since: None,
         removed: Vec::new(),
-        root: InodeId::ROOT,
+        root: top::get(),
     };
     let subscription = Subscription {
         dfs: dfs.clone(),
@@ -148,6 +149,7 @@ impl Subscription {
             self.restart();
             return Ok(false);
         }
+        self.next.root = top::get();
         let later = self
             .next
             .added

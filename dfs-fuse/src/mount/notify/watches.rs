@@ -1,5 +1,6 @@
 //! Finds the inodes of a mount that programs watch. The kernel shows them only in /proc.
 
+use crate::top;
 use dfs_proto::id::InodeId;
 use nix::sys::{
     resource::{UsageWho, getrusage},
@@ -62,7 +63,7 @@ fn watched_in(line: &str, device: &str) -> Option<InodeId> {
     };
     let (on, inode, (major, minor)) = (field("sdev:")?, field("ino:")?, device.split_once(':')?);
     let is_here = major.parse() == Ok(on >> 20) && minor.parse() == Ok(on & 0xf_ffff);
-    (is_here && inode >> 63 == 0).then_some(InodeId(inode))
+    (is_here && inode >> 63 == 0).then(|| top::inode(fuser::INodeNo(inode)))
 }
 
 #[cfg(test)]

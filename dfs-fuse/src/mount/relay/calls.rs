@@ -3,19 +3,22 @@
 //! Inode ids are easy to guess, so a request may name only inodes that its link has found by path.
 
 use super::peer::Peer;
+use crate::ids;
 use bytes::Bytes;
 use dfs_client::Dfs;
 use dfs_proto::{
     attr::{AclKind, Attr, FileKind},
     error::FsError,
     id::InodeId,
+    mount::TRANSLATES_IDS,
     name::Name,
     service::{
-        AdminClient, AdminRequest, AdminResponse, Asker, Forgotten, Occupancy, OffsiteProgress,
-        PastEntries, Snapshots, Status, Subject, UndoAnswer, UndoRequest, User,
+        AdminClient, AdminRequest, AdminResponse, Asker, Forgotten, Holders, Occupancy,
+        OffsiteProgress, PastEntries, Removals, Snapshots, Status, Subject, UndoAnswer,
+        UndoRequest, User,
     },
     view::{Cookie, Listing},
-    wire::{DISKS_REVISION, GROUP_REVISION, OCCUPANCY_REVISION, Revised},
+    wire::{DISKS_REVISION, GROUP_REVISION, OCCUPANCY_REVISION, Revised, USERS_REVISION},
 };
 use dfs_proto::{
     service::{Condition, DiffPage, DiffRequest, Erased, Erasing, Fleet, UsagePart, UsageRequest},
@@ -36,6 +39,8 @@ pub(super) struct Calls {
     /// The link to the master, or the reason why there is none.
     master: Result<Revised<AdminClient>, FsError>,
     peer: Peer,
+    /// The peer's ids in the cluster.
+    user: User,
     /// The inodes found that the user may read.
     readable: Mutex<HashSet<InodeId>>,
 }
@@ -46,8 +51,12 @@ impl Calls {
         master: Result<Revised<AdminClient>, FsError>,
         peer: Peer,
     ) -> Calls {
-        let readable = Mutex::default();
+        let (readable, mut user) = (Mutex::default(), ids::credentials(&peer.user));
+        if user.uid == 0 && dfs.squashes_root() {
+            user.squash();
+        }
         Calls {
+            user,
             dfs,
             master,
             peer,
@@ -115,6 +124,7 @@ impl Calls {
             Call::Condition { .. } => To::Condition(self.condition(context).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),
             Call::Usage { asker, request } => To::Usage(self.usage(context, asker, request).await),
+            Call::Holders { inode, .. } => To::Holders(self.holders(context, inode).await),
             other => return self.answer_past(context, other).await,
         })
     }
@@ -136,6 +146,12 @@ impl Calls {
                 subject,
                 after,
             } => To::HistoryAs(self.history(context, asker, subject, after).await),
+            Call::Removals {
+                asker,
+                subject,
+                after,
+            } => To::Removals(self.removals(context, asker, subject, after).await),
+            Call::Remover { token } => To::Remover(self.remover(context, token).await),
             Call::Undo { request } => {
                 let answer = self.undo(context, root, request, false).await;
                 To::Undo(answer.map(|answer| answer.state))
@@ -229,7 +245,7 @@ impl Calls {
     }
 
     fn as_peer(&self, stated: Asker) -> Asker {
-        let user = self.peer.user.clone();
+        let user = self.user.clone();
         let is_privileged = user.uid == 0;
         Asker {
             user,
@@ -258,11 +274,15 @@ impl Calls {
     ) -> Result<UsagePart, FsError> {
         let (directory, name) = (request.directory, None);
         let asker = self.asker(asker, &Subject { directory, name })?;
-        relayed(
-            self.require(SIZE_REVISION)?
-                .usage(context, asker, request)
-                .await,
-        )
+        let master = self.require(SIZE_REVISION)?;
+        let mut part = relayed(master.usage(context, asker, request).await)?;
+        if request.by_owner {
+            let linked = part.linked.iter_mut().map(|(_, owner, _)| owner);
+            for owner in linked.chain(part.sums.iter_mut().map(|(owner, _)| owner)) {
+                *owner = u32::try_from(*owner).map_or(*owner, |uid| ids::user(uid).into());
+            }
+        }
+        Ok(part)
     }
 
     async fn history(
@@ -301,9 +321,36 @@ impl Calls {
             let why = "an undo or clone needs permission to write its directory through this mount";
             return Err(FsError::Denied(why.to_owned()));
         }
-        // The user's id in the token keeps the reports of other users apart.
-        request.token = request.token << 32 | u64::from(self.peer.user.uid);
+        request.token = self.own(request.token);
         Ok(())
+    }
+
+    /// The user's id in a token keeps the reports of other users apart.
+    fn own(&self, token: u64) -> u64 {
+        token << 32 | u64::from(self.peer.user.uid)
+    }
+
+    async fn remover(&self, context: Context, token: u64) -> Result<Option<u32>, FsError> {
+        let master = self.require(USERS_REVISION)?;
+        relayed(master.remover(context, self.own(token)).await)
+    }
+
+    async fn removals(
+        &self,
+        context: Context,
+        asker: Asker,
+        subject: Subject,
+        after: Option<Name>,
+    ) -> Result<Removals, FsError> {
+        let (asker, master) = (self.asker(asker, &subject)?, self.require(USERS_REVISION)?);
+        relayed(master.removals(context, asker, subject, after).await)
+    }
+
+    /// A user learns only that a readable file is locked.
+    async fn holders(&self, context: Context, inode: InodeId) -> Result<Holders, FsError> {
+        self.require(USERS_REVISION)?;
+        self.read(inode, |master| master.holders(context, inode, false))
+            .await
     }
 
     async fn clone_tree(
@@ -388,6 +435,12 @@ impl Calls {
 
     /// Resolves a path whose directories the user may search.
     async fn find(&self, context: Context, path: Bytes) -> Result<Attr, FsError> {
+        if path == TRANSLATES_IDS {
+            return match ids::are_mapped() || self.user != self.peer.user {
+                true => relayed(self.master()?.find(context, "/".into()).await),
+                false => Err(FsError::NotFound),
+            };
+        }
         if path.len() > PATH_BYTES_MAX as usize {
             return Err(FsError::TooLong(PATH_BYTES_MAX));
         }
@@ -397,7 +450,7 @@ impl Calls {
                 return Err(denied());
             }
         }
-        let attr = relayed(self.master()?.find(context, path).await)?;
+        let mut attr = relayed(self.master()?.find(context, path).await)?;
         let wanted = match attr.kind {
             FileKind::Directory => User::READ | User::SEARCH,
             _ => User::READ,
@@ -405,6 +458,7 @@ impl Calls {
         if self.may(wanted, &attr).await? {
             self.allow(attr.inode);
         }
+        ids::swap_owner(&mut attr);
         Ok(attr)
     }
 
@@ -415,7 +469,9 @@ impl Calls {
         (after, limit): (Cookie, u32),
     ) -> Result<Listing, FsError> {
         let page = self.read(inode, |master| master.list(context, inode, after, limit));
-        let page = page.await?;
+        let mut page = page.await?;
+        let attrs = page.entries.iter_mut().flat_map(|entry| &mut entry.attr);
+        attrs.for_each(ids::swap_owner);
         let entries = page.entries.iter();
         let links = entries.filter(|entry| entry.kind == FileKind::Symlink);
         links.for_each(|link| self.allow(link.inode));
@@ -448,10 +504,7 @@ impl Calls {
         };
         let acl = acl.map_err(|error| FsError::Unavailable(error.to_string()))?;
         let acl = acl.map(|acl| acl.bytes).unwrap_or_default();
-        Ok(self
-            .peer
-            .user
-            .may(wanted, (attr.uid, attr.gid, attr.mode), &acl))
+        Ok(self.user.may(wanted, (attr.uid, attr.gid, attr.mode), &acl))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Accepts local users on the relay's abstract socket, and bounds their links.
 
 use super::{calls::Calls, peer::Peer};
+use crate::ids;
 use crate::mount::report::listen;
 use dfs_client::Dfs;
 use dfs_host::disk::{peer_groups, receive_file};
@@ -45,7 +46,7 @@ pub(in crate::mount) async fn serve(device: String, point: PathBuf, dfs: Dfs) {
     // The mount lends its access to the master's socket, or its identity, which may come later.
     let first = dfs.settings().master.first().map(|text| text.parse());
     let has_socket = matches!(first, Some(Ok(Address::Unix(_))));
-    while !has_socket && dfs.keyring().principal().is_none() {
+    while !has_socket && !ids::are_mapped() && dfs.keyring().principal().is_none() {
         let _ = timeout(IDENTITY_POLL, dfs.keyring().changed()).await;
     }
     let bind = |names: fn(&str, u32) -> String| {

@@ -1,7 +1,8 @@
 //! The user at the other end of a relay socket.
 
+use crate::top;
 use dfs_host::procfs;
-use dfs_proto::{id::InodeId, service::User};
+use dfs_proto::service::User;
 use nix::sys::{
     stat::{major, minor},
     statvfs::{FsFlags, fstatvfs},
@@ -63,7 +64,7 @@ impl Peer {
     ) -> io::Result<Peer> {
         let found = root.metadata()?;
         let on = format!("{}:{}", major(found.dev()), minor(found.dev()));
-        if on != device || found.ino() != InodeId::ROOT.0 {
+        if on != device || found.ino() != top::get().0 {
             return Err(io::Error::other("the descriptor is not the mount's root"));
         }
         let user = Peer {
