@@ -29,7 +29,6 @@ use nix::{
     errno::Errno,
     unistd::{AccessFlags, Gid, access, getegid, geteuid, getgroups},
 };
-use paths::{below, normal};
 use std::{path::Path, time::Duration};
 use tarpc::client::RpcError;
 use tokio::time::Instant;
@@ -147,13 +146,17 @@ impl Admin {
     pub(crate) async fn of_place(place: &Place, timeout: Duration) -> Result<Admin, Failure> {
         let mut admin = Admin::reach(place.masters.clone(), timeout).await?;
         let (Some(point), None) = (&place.mounted, &admin.relayed) else {
-            return Ok(admin);
+            return admin.check_top(place, timeout).await.map(|()| admin);
         };
         let remedy = |why| format!("{} {why}: use --master and the whole path", point.display());
         match relay::root(point, timeout).await {
-            Root::Found(mount, root) if root.btime != admin.find_exact(b"/").await?.btime => {
+            Root::Found(mount, root, _) if root.btime != admin.find_exact(b"/").await?.btime => {
                 (admin.client, admin.revision) = (mount.client, mount.revision);
                 admin.relayed = Some(remedy("has the root of another identity"));
+            }
+            Root::Found(mount, _, true) if !is_administrator() => {
+                (admin.client, admin.revision) = (mount.client, mount.revision);
+                admin.relayed = Some(remedy("maps ids or squashes root"));
             }
             // The path could name another file below this identity's root.
             Root::Unanswered => {
@@ -162,7 +165,16 @@ impl Admin {
             }
             _ => {}
         }
-        Ok(admin)
+        admin.check_top(place, timeout).await.map(|()| admin)
+    }
+
+    /// Refuses a place in a mounted subdirectory that has moved, because its path names other files.
+    pub(crate) async fn check_top(&self, place: &Place, timeout: Duration) -> Result<(), Failure> {
+        let Some(mount) = place.mount().filter(|mount| mount.subdir().is_some()) else {
+            return Ok(());
+        };
+        let top = mount.top().into_os_string().into_encoded_bytes();
+        paths::compare_top(&mount, self.find_exact(&top).await, timeout).await
     }
 
     /// Connects to the first master that responds within `timeout`.
@@ -259,6 +271,11 @@ impl Admin {
     /// Whether the leader has the calls of revision 8.
     pub(crate) fn has_upkeep(&self) -> bool {
         self.revision >= UPKEEP_REVISION
+    }
+
+    /// Whether to try the calls that name users. An earlier relay closes the link on them.
+    pub(crate) fn may_name_users(&self) -> bool {
+        self.relayed.is_some() || self.revision >= dfs_proto::wire::USERS_REVISION
     }
 
     /// Whether the leader has the calls of revision 10.
@@ -484,7 +501,7 @@ impl Admin {
                 },
             };
             let target = ask!(self, "the link", target(found.inode)).await?;
-            place.path = self.joined(place, path, at, &target)?;
+            place.path = paths::joined(place, at, &target)?;
         }
         Err(Failure::Loop(shown))
     }
@@ -507,28 +524,6 @@ impl Admin {
             }
         }
         Ok(None)
-    }
-
-    /// Replaces the link named by the first `end` bytes of `path` with its target.
-    fn joined(
-        &self,
-        place: &Place,
-        path: &[u8],
-        end: usize,
-        target: &[u8],
-    ) -> Result<Vec<u8>, Failure> {
-        let leads_out = || Failure::LeadsOut {
-            link: printable(&path[..end]),
-            target: printable(target),
-        };
-        let within_mount = match (&place.mounted, target.first()) {
-            (Some(point), Some(b'/')) => Some(below(target, point).ok_or_else(leads_out)?.to_vec()),
-            (None, Some(b'/')) => return Err(leads_out()),
-            _ => None,
-        };
-        let folder = path[..end].iter().rposition(|b| *b == b'/').unwrap_or(0);
-        let from = within_mount.unwrap_or_else(|| [&path[..=folder], target].concat());
-        normal(&[&from, &path[end..]].concat()).ok_or_else(leads_out)
     }
 
     /// Awaits a call; `what` names it in an error.
@@ -583,6 +578,12 @@ pub(crate) fn this_user() -> User {
         gid: getegid().as_raw(),
         groups: groups.into_iter().map(Gid::as_raw).collect(),
     }
+}
+
+/// Whether this is root with more than a client's key.
+fn is_administrator() -> bool {
+    let role = keyring().principal().map(|one| one.role);
+    geteuid().is_root() && role != Some(dfs_trust::Role::Client)
 }
 
 /// Whether this user has no key for a master's port, or no permission for its socket.

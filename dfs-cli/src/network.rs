@@ -32,8 +32,7 @@ pub(crate) fn named(hosts: &[&str], typed: &str) -> Vec<usize> {
         .collect()
 }
 
-/// The default port of a master.
-pub(crate) const MASTER_PORT: u16 = 7400;
+pub(crate) use dfs_proto::mount::MASTER_PORT;
 /// The default port of a minion.
 pub(crate) const MINION_PORT: u16 = 7500;
 /// An address for documentation (RFC 3849), which only a default route covers.

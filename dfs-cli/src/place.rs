@@ -7,7 +7,7 @@ use crate::{
     mounts::{self, Mount, clusters},
     network::MASTER_PORT,
 };
-use dfs_proto::wire::Address;
+use dfs_proto::{mount::with_ports, wire::Address};
 use std::{
     os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Path, PathBuf},
@@ -39,6 +39,13 @@ pub(crate) struct Place {
     pub(crate) path: Vec<u8>,
     /// The mount point, if the path was resolved through a mount.
     pub(crate) mounted: Option<PathBuf>,
+}
+
+impl Place {
+    /// The mount through which the path was resolved.
+    pub(crate) fn mount(&self) -> Option<Mount> {
+        dfs_host::procfs::mounts::at(self.mounted.as_ref()?).ok()?
+    }
 }
 
 /// The masters for a command without a path.
@@ -194,7 +201,10 @@ fn of_mount(point: &Path, master: &str) -> Result<Masters, Failure> {
 }
 
 fn some(listed: &[String], because: String) -> Result<Masters, Failure> {
-    let addresses: Result<_, _> = listed.iter().map(|text| text.trim().parse()).collect();
+    let addresses: Result<_, _> = listed
+        .iter()
+        .map(|text| with_ports(text.trim()).parse())
+        .collect();
     Ok(Masters {
         addresses: addresses?,
         mount: None,
@@ -228,6 +238,6 @@ mod tests {
     fn a_path_in_no_mount_is_refused_with_the_remedy() {
         let error = place(&named(&[]), Path::new("/proc")).expect_err("is in no mount");
         assert!(error.to_string().contains("dfs mounts"), "{error}");
-        assert!(masters(&named(&["nonsense"])).is_err());
+        assert!(masters(&named(&["non:sense"])).is_err());
     }
 }

@@ -33,6 +33,19 @@ pub(crate) fn verbatim(bytes: &[u8]) -> String {
     }
 }
 
+/// A user's name on this machine, or else the number.
+pub(crate) fn user_name(uid: impl Into<u64>) -> String {
+    let uid = uid.into();
+    let find = |uid: u32| nix::unistd::User::from_uid(uid.into()).ok()?;
+    let user = u32::try_from(uid).ok().and_then(find);
+    user.map_or_else(|| uid.to_string(), |user| user.name)
+}
+
+/// `ann (rm)`.
+pub(crate) fn user_and_program(uid: u32, program: &str) -> String {
+    printable(format!("{} ({program})", user_name(uid)).as_bytes())
+}
+
 /// A text table whose columns fit their contents. Numeric columns are right-aligned, except the
 /// last.
 pub(crate) struct Table {

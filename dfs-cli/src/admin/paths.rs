@@ -1,10 +1,72 @@
-//! Turns the target of a symbolic link into a path from the file system's root. Pure.
+//! Gives paths and symbolic links the meaning that they have on their mount.
 
-use std::path::Path;
+use crate::{
+    failure::Failure,
+    mounts::Mount,
+    place::Place,
+    text::{printable, shell_word},
+};
+use dfs_proto::{attr::Attr, error::FsError};
+use std::{
+    io::ErrorKind,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    path::Path,
+    thread,
+    time::Duration,
+};
+use tokio::{sync::oneshot, time::timeout};
+
+/// Fails if a mount shows another directory than the one `found` at its path. A removed one is no other.
+pub(super) async fn compare_top(
+    mount: &Mount,
+    found: Result<Attr, Failure>,
+    patience: Duration,
+) -> Result<(), Failure> {
+    let found = match found {
+        Err(Failure::Refused {
+            source: FsError::NotFound | FsError::NotDirectory,
+            ..
+        }) => None,
+        found => Some(found?.inode.0),
+    };
+    let (point, (sender, receiver)) = (mount.point.clone(), oneshot::channel());
+    // A frozen mount blocks this thread until the process ends.
+    thread::spawn(move || _ = sender.send(point.metadata()));
+    let (point, remedy) = (shell_word(&mount.point), "use --master and the whole path");
+    match timeout(patience, receiver).await {
+        Ok(Ok(Ok(shown))) if shown.nlink() == 0 || found == Some(shown.ino()) => Ok(()),
+        Ok(Ok(Err(error))) if error.kind() == ErrorKind::StaleNetworkFileHandle => Ok(()),
+        Ok(Ok(Ok(_))) => Err(Failure::Declined(format!(
+            "the directory of {point} has moved from {}: move it back, mount its new path, or {remedy}",
+            shell_word(mount.top())
+        ))),
+        _ => Err(Failure::SilentMount(format!(
+            "{point} does not answer (see `dfs mounts`): {remedy}"
+        ))),
+    }
+}
+
+/// Replaces the link named by the first `end` bytes of the path with its target.
+pub(super) fn joined(place: &Place, end: usize, target: &[u8]) -> Result<Vec<u8>, Failure> {
+    let (link, rest) = place.path.split_at(end);
+    let top = place.mount().map(|mount| mount.top());
+    let top = top.filter(|top| top.parent().is_some()).unwrap_or_default();
+    let inside = || {
+        let from = match target {
+            [b'/', ..] => below(target, place.mounted.as_ref()?)?.to_vec(),
+            _ => [below(link, &top)?, b"/../", target].concat(),
+        };
+        let inside = normal(&[&from, rest].concat())?;
+        normal(&[top.as_os_str().as_bytes(), &inside].concat())
+    };
+    inside().ok_or_else(|| Failure::LeadsOut {
+        link: printable(link),
+        target: printable(target),
+    })
+}
 
 /// Strips the mount point from an absolute path, leaving a leading `/`.
-pub(super) fn below<'a>(path: &'a [u8], point: &Path) -> Option<&'a [u8]> {
-    use std::os::unix::ffi::OsStrExt;
+fn below<'a>(path: &'a [u8], point: &Path) -> Option<&'a [u8]> {
     let rest = path.strip_prefix(point.as_os_str().as_bytes())?;
     match rest {
         [] => Some(b"/"),
@@ -14,7 +76,7 @@ pub(super) fn below<'a>(path: &'a [u8], point: &Path) -> Option<&'a [u8]> {
 }
 
 /// Removes `.`, `..` and empty components. Returns `None` if the path escapes its root.
-pub(super) fn normal(path: &[u8]) -> Option<Vec<u8>> {
+fn normal(path: &[u8]) -> Option<Vec<u8>> {
     let mut names: Vec<&[u8]> = Vec::new();
     for name in path.split(|b| *b == b'/') {
         match name {

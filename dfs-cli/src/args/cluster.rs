@@ -2,7 +2,7 @@
 
 use super::{master::Master, trust::Listing};
 use clap::{Args, Subcommand};
-use dfs_host::settings::parse_period;
+use dfs_host::settings::{parse_interval, parse_period};
 use dfs_proto::id::FilesystemId;
 use std::{num::NonZeroUsize, path::PathBuf, time::Duration};
 
@@ -117,7 +117,7 @@ pub(crate) struct Backup {
     pub(crate) file: Option<PathBuf>,
 
     /// Repeat with a systemd timer on this machine; twice this time without a backup raises an alarm
-    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     pub(crate) every: Option<Duration>,
 
     /// The number of scheduled backups to retain

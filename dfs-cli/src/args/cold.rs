@@ -2,7 +2,7 @@
 
 use super::master::Master;
 use clap::{Args, Subcommand};
-use dfs_host::settings::parse_duration;
+use dfs_host::settings::{mistaken_for_months, parse_duration};
 use dfs_proto::service::{ColdAfter, ColdRule};
 
 /// Subcommands of `dfs cold`.
@@ -58,6 +58,7 @@ fn parse_age(text: &str) -> Result<ColdAfter, String> {
         bare if bare.parse::<f64>().is_ok_and(|number| number != 0.0) => {
             Err(format!("add a unit, as in {bare}d"))
         }
+        _ if let Some(why) = mistaken_for_months(text, f64::MAX) => Err(why),
         _ => parse_duration(text)
             .map(ColdAfter::Age)
             .map_err(|error| format!("{error}; or write `auto` or `never`")),

@@ -282,6 +282,7 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "dfs mount /mnt/dfs --master 10.0.0.1:7400 -o ro",
         "Mount read-only.",
     ),
+    ("sudo dfs mount alpha:/home /home", "Mount a subdirectory."),
     (
         "dfs umount /mnt/dfs --grace 30s",
         "Give programs 30 s to leave, then detach.",
@@ -343,6 +344,10 @@ pub(crate) const EXAMPLES: &[Example] = &[
     (
         "sudo dfs snapshot floor 100GiB",
         "Protect that much old content from eviction.",
+    ),
+    (
+        "sudo dfs quota set /mnt/dfs/projects --each --bytes 50GiB --inodes 1000000",
+        "Give each subdirectory a quota.",
     ),
     (
         "dfs quota show /mnt/dfs/projects/web",

@@ -47,9 +47,9 @@ pub(crate) struct Du {
     #[command(flatten)]
     pub(crate) master: Master,
 
-    /// Path below a mount or, with --master or DFS_MASTER, absolute in the file system
-    #[arg(default_value = ".")]
-    pub(crate) path: PathBuf,
+    /// Paths below a mount or, with --master or DFS_MASTER, absolute in the file system
+    #[arg(value_name = "PATH", default_value = ".")]
+    pub(crate) paths: Vec<PathBuf>,
 
     /// The subject of each line
     #[arg(long, value_name = "KIND", default_value = "directory")]
@@ -80,8 +80,18 @@ pub(crate) enum Quota {
     Show(Shown),
     /// List all quotas
     List(QuotaList),
-    /// Remove a directory's quota
-    Remove(Named),
+    /// Remove a directory's quota; its parent's default then applies, if there is one
+    Remove(QuotaRemove),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QuotaRemove {
+    #[command(flatten)]
+    pub(crate) named: Named,
+
+    /// Remove the default of its subdirectories instead; exceptions stay
+    #[arg(long)]
+    pub(crate) each: bool,
 }
 
 #[derive(Debug, Args)]
@@ -98,6 +108,10 @@ pub(crate) struct QuotaList {
 pub(crate) struct QuotaSet {
     #[command(flatten)]
     pub(crate) named: Named,
+
+    /// Limit each present and future subdirectory instead, unless it has limits of its own
+    #[arg(long)]
+    pub(crate) each: bool,
 
     /// Maximum bytes in the tree, before replication, like 10GiB; `none` for no limit
     #[arg(long, value_name = "SIZE", value_parser = parse_limit, required_unless_present = "inodes")]
@@ -162,8 +176,11 @@ fn parse_limit(text: &str) -> Result<Limit, UnitError> {
 }
 
 fn parse_count(text: &str) -> Result<Limit, ParseIntError> {
+    // dfs prints counts with commas between the thousands.
+    let is_grouped = text.split(',').skip(1).all(|group| group.len() == 3);
     match text {
         "none" => Ok(Limit(None)),
+        _ if is_grouped => text.replace(',', "").parse().map(|n| Limit(Some(n))),
         number => number.parse().map(|number| Limit(Some(number))),
     }
 }

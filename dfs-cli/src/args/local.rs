@@ -6,8 +6,9 @@ use std::{path::PathBuf, time::Duration};
 
 #[derive(Debug, Args)]
 pub(crate) struct Mount {
-    /// An empty directory
-    pub(crate) dir: PathBuf,
+    /// An empty directory. Before it, HOST:/PATH or :/PATH chooses a subdirectory of the file system
+    #[arg(value_name = "DIR", required = true, num_args = 1..=2)]
+    pub(crate) operands: Vec<PathBuf>,
 
     /// Addresses of the masters, separated by commas [default: the joined cluster's, the only
     /// cluster's on this machine, or 127.0.0.1:7400]
@@ -25,6 +26,10 @@ pub(crate) struct Mount {
     /// Time to wait for the mount to respond
     #[arg(long, default_value = "20s", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
+
+    /// After the timeout, succeed and keep trying; until then, every access to the directory fails
+    #[arg(long)]
+    pub(crate) background: bool,
 
     /// Further arguments for dfs-fuse, after --
     #[arg(last = true)]

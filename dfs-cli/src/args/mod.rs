@@ -27,7 +27,7 @@ pub(crate) use cluster::{
 pub(crate) use cold::Cold;
 pub(crate) use examples::{Example, examples_of};
 pub(crate) use files::{
-    Du, Grouping, Limit, Ls, Named, Policy, PolicySet, Quota, QuotaList, QuotaSet, Shown,
+    Du, Grouping, Ls, Named, Policy, PolicySet, Quota, QuotaList, QuotaRemove, QuotaSet, Shown,
 };
 pub(crate) use history::{
     CloneTree, Diff, History, Snapshot, SnapshotCreate, SnapshotRemove, Undo,
@@ -268,6 +268,7 @@ mod tests {
             panic!("{set:?}");
         };
         let limits = (set.bytes, set.inodes);
-        assert_eq!(limits, (Some(Limit(Some(10 << 30))), Some(Limit(None))));
+        let expected = (Some(files::Limit(Some(10 << 30))), Some(files::Limit(None)));
+        assert_eq!(limits, expected);
     }
 }

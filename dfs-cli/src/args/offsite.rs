@@ -2,7 +2,7 @@
 
 use super::Master;
 use clap::{Args, Subcommand};
-use dfs_host::settings::{parse_bytes, parse_period};
+use dfs_host::settings::{self, parse_interval};
 use std::{path::PathBuf, time::Duration};
 
 /// Subcommands of `dfs offsite`.
@@ -33,7 +33,7 @@ pub(crate) struct OffsiteSchedule {
     pub(crate) master: Master,
 
     /// The interval between backups [default: 1d]
-    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     pub(crate) every: Option<Duration>,
 
     /// The hourly, daily, weekly, monthly and yearly backups to retain, like 24h,7d,4w,12m,3y
@@ -148,7 +148,7 @@ pub(crate) struct OffsiteRestore {
 }
 
 fn parse_rate(text: &str) -> Result<u64, String> {
-    match parse_bytes(text.trim().trim_end_matches("/s")).map_err(|error| error.to_string())? {
+    match settings::parse_rate(text).map_err(|error| error.to_string())? {
         1..16_384 => Err("the lowest limit is 16KiB; write it with a unit, like 2MiB".to_owned()),
         rate => Ok(rate),
     }

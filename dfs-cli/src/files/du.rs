@@ -17,14 +17,15 @@ use dfs_proto::{
     name::Name,
     service::{Asker, Usage, UsagePart, UsageRequest},
 };
-use nix::unistd::User;
 use serde_json::{Value, json};
 use std::{
     cmp::Reverse,
     collections::{HashMap, HashSet},
     hash::{BuildHasher, RandomState},
     io::Write,
+    mem,
     os::unix::ffi::OsStrExt,
+    path::Path,
     time::Duration,
 };
 
@@ -67,7 +68,7 @@ impl Tally {
     /// The groups with their names, largest first. `top` names the files outside all subdirectories.
     fn lines(&self, args: &args::Du, top: &[u8]) -> Vec<(u64, Vec<u8>, Usage)> {
         let name = |group: u64| match args.by {
-            args::Grouping::Owner => owner(group).into_bytes(),
+            args::Grouping::Owner => text::user_name(group).into_bytes(),
             args::Grouping::Directory => {
                 self.names.get(&group).map_or(top, Name::as_bytes).to_vec()
             }
@@ -83,15 +84,27 @@ impl Tally {
     }
 }
 
-/// Runs `dfs du`.
+/// Runs `dfs du`. A failure at one path does not hide the others.
 pub(crate) async fn run(args: &args::Du, out: &mut dyn Write) -> Result<(), Failure> {
-    let (admin, place, attr) = Admin::of_file(&args.master, &args.path).await?;
-    let path = args.path.as_os_str().as_bytes();
+    let mut outcome = Ok(());
+    for path in &args.paths {
+        if let Err(failure) = show(args, path, out).await
+            && let Err(earlier) = mem::replace(&mut outcome, Err(failure))
+        {
+            eprintln!("dfs: {earlier}");
+        }
+    }
+    outcome
+}
+
+async fn show(args: &args::Du, typed: &Path, out: &mut dyn Write) -> Result<(), Failure> {
+    let (admin, place, attr) = Admin::of_file(&args.master, typed).await?;
+    let path = typed.as_os_str().as_bytes();
     let (mut tally, mut top) = (Tally::default(), &b"."[..]);
     if attr.kind == FileKind::Directory {
-        tally = walk(args, Job::new(admin, place, &args.master), attr.inode).await?;
+        tally = walk(args, path, Job::new(admin, place, &args.master), attr.inode).await?;
     } else {
-        top = args.path.file_name().map_or(path, OsStrExt::as_bytes);
+        top = typed.file_name().map_or(path, OsStrExt::as_bytes);
         tally.add(
             attr.uid.into(),
             Usage::of(attr.kind, attr.stored, attr.size),
@@ -104,8 +117,8 @@ pub(crate) async fn run(args: &args::Du, out: &mut dyn Write) -> Result<(), Fail
     }
     let lines = tally.lines(args, top);
     match args.json {
-        true => text::print(out, as_json(args, &tally, &lines))?,
-        false => text::print(out, render(args, tally.total, &lines))?,
+        true => text::print(out, as_json(args, path, &tally, &lines))?,
+        false => text::print(out, render(args, path, tally.total, &lines))?,
     }
     match tally.unreadable.len() as u64 {
         0 => Ok(()),
@@ -116,17 +129,19 @@ pub(crate) async fn run(args: &args::Du, out: &mut dyn Write) -> Result<(), Fail
     }
 }
 
-async fn walk(args: &args::Du, mut job: Job, directory: InodeId) -> Result<Tally, Failure> {
+async fn walk(
+    args: &args::Du,
+    path: &[u8],
+    mut job: Job,
+    directory: InodeId,
+) -> Result<Tally, Failure> {
     let user = this_user();
     let asker = Asker {
         is_privileged: user.uid == 0,
         user,
         ..Asker::privileged()
     };
-    let (shown, by_owner) = (
-        printable(args.path.as_os_str().as_bytes()),
-        args.by == args::Grouping::Owner,
-    );
+    let (shown, by_owner) = (printable(path), args.by == args::Grouping::Owner);
     let progress = Progress::begin("counting files", Unit::Items, None);
     let (mut tally, mut intact) = (Tally::default(), None);
     loop {
@@ -187,15 +202,7 @@ fn size(args: &args::Du, usage: &Usage) -> u64 {
     }
 }
 
-/// A user's name on this machine, or else the number.
-fn owner(uid: u64) -> String {
-    let user = u32::try_from(uid)
-        .ok()
-        .and_then(|uid| User::from_uid(uid.into()).ok()?);
-    user.map_or_else(|| uid.to_string(), |user| user.name)
-}
-
-fn render(args: &args::Du, total: Usage, lines: &[(u64, Vec<u8>, Usage)]) -> String {
+fn render(args: &args::Du, path: &[u8], total: Usage, lines: &[(u64, Vec<u8>, Usage)]) -> String {
     let heading = match args.by {
         args::Grouping::Directory => "NAME",
         args::Grouping::Owner => "OWNER",
@@ -204,7 +211,11 @@ fn render(args: &args::Du, total: Usage, lines: &[(u64, Vec<u8>, Usage)]) -> Str
     let named = lines
         .iter()
         .map(|(_, name, usage)| (printable(name), *usage));
-    for (name, usage) in named.chain([("(total)".to_owned(), total)]) {
+    let last = match args.paths.len() {
+        1 => "(total)".to_owned(),
+        _ => format!("(total of {})", printable(path)),
+    };
+    for (name, usage) in named.chain([(last, total)]) {
         let bytes = show_bytes(size(args, &usage));
         table.line(vec![
             bytes,
@@ -216,7 +227,7 @@ fn render(args: &args::Du, total: Usage, lines: &[(u64, Vec<u8>, Usage)]) -> Str
     table.render().trim_end().to_owned()
 }
 
-fn as_json(args: &args::Du, tally: &Tally, lines: &[(u64, Vec<u8>, Usage)]) -> Value {
+fn as_json(args: &args::Du, path: &[u8], tally: &Tally, lines: &[(u64, Vec<u8>, Usage)]) -> Value {
     let sums = |usage: &Usage| {
         json!({
             "bytes": usage.bytes,
@@ -234,7 +245,7 @@ fn as_json(args: &args::Du, tally: &Tally, lines: &[(u64, Vec<u8>, Usage)]) -> V
         entry
     });
     let mut all = sums(&tally.total);
-    all["path"] = verbatim(args.path.as_os_str().as_bytes()).into();
+    all["path"] = verbatim(path).into();
     all["entries"] = entries.collect();
     all["unreadable"] = tally.unreadable.iter().map(|path| verbatim(path)).collect();
     all

@@ -8,13 +8,19 @@ use crate::{
     text::{self, Table, printable, thousands, verbatim},
 };
 use dfs_host::settings::show_bytes;
-use dfs_proto::{id::InodeId, service::QuotaStatus, view::Limits};
+use dfs_proto::{
+    id::InodeId,
+    service::{QuotaOrigin, QuotaRule, QuotaStatus},
+    view::Limits,
+    wire::DEFAULTS_REVISION,
+};
 use serde_json::{Value, json};
-use std::io::Write;
+use std::{collections::BTreeMap, ffi::OsStr, io::Write, os::unix::ffi::OsStrExt, path::Path};
 
 /// Runs `dfs quota`.
 pub(crate) async fn run(args: &args::Quota, out: &mut dyn Write) -> Result<(), Failure> {
     match args {
+        args::Quota::Set(args) if args.each => set_default(args, out).await,
         args::Quota::Set(args) => set(args, out).await,
         args::Quota::Show(args) => show(args, out).await,
         args::Quota::List(args) => list(args, out).await,
@@ -33,13 +39,7 @@ async fn set(args: &args::QuotaSet, out: &mut dyn Write) -> Result<(), Failure> 
     let (directory, path) = (attr.inode, printable(&place.path));
     let around = ask_patiently!(admin, "quotas", quotas_of(directory)).await?;
     let own = around.iter().find(|quota| quota.directory == directory);
-    let mut limits = own.map_or(Limits::default(), |own| own.limits);
-    if let Some(args::Limit(bytes)) = args.bytes {
-        limits.bytes = bytes;
-    }
-    if let Some(args::Limit(inodes)) = args.inodes {
-        limits.inodes = inodes;
-    }
+    let limits = changed(args, own.map(|own| own.limits));
     let mut quota = ask_patiently!(admin, &path, set_quota(directory, limits)).await?;
     if quota.counting && !args.no_wait {
         let counted = async |admin: &Admin| {
@@ -59,6 +59,88 @@ async fn set(args: &args::QuotaSet, out: &mut dyn Write) -> Result<(), Failure> 
     print(&[quota], out)
 }
 
+/// The limits of the command line, and otherwise the `present` ones.
+fn changed(args: &args::QuotaSet, present: Option<Limits>) -> Limits {
+    let present = present.unwrap_or_default();
+    Limits {
+        bytes: args.bytes.as_ref().map_or(present.bytes, |limit| limit.0),
+        inodes: args.inodes.as_ref().map_or(present.inodes, |limit| limit.0),
+    }
+}
+
+/// All quota rules by their directory. An earlier master has none.
+pub(crate) async fn rules(admin: &Admin) -> Result<BTreeMap<InodeId, QuotaRule>, Failure> {
+    let (mut rules, mut after) = (BTreeMap::new(), InodeId(0));
+    while admin.revised().revision >= DEFAULTS_REVISION {
+        let page = ask_patiently!(admin, "quotas", quota_rules(after)).await?;
+        let Some(last) = page.last() else { break };
+        after = last.directory;
+        rules.extend(page.into_iter().map(|rule| (rule.directory, rule)));
+    }
+    Ok(rules)
+}
+
+/// Sets or removes the default quota below a directory.
+pub(crate) async fn send_default(
+    admin: &Admin,
+    (path, directory): (&str, InodeId),
+    each: Option<Limits>,
+) -> Result<(), Failure> {
+    if admin.revised().revision < DEFAULTS_REVISION {
+        let earlier = || "the leading master runs an earlier build; upgrade it first".to_owned();
+        return Err(Failure::Declined(
+            admin.relayed.clone().unwrap_or_else(earlier),
+        ));
+    }
+    ask_patiently!(admin, path, set_default_quota(directory, each)).await
+}
+
+async fn set_default(args: &args::QuotaSet, out: &mut dyn Write) -> Result<(), Failure> {
+    let (admin, place, attr) = Admin::of_file(&args.named.master, &args.named.path).await?;
+    let (directory, path) = (attr.inode, printable(&place.path));
+    let present = rules(&admin).await?.remove(&directory);
+    let each = changed(args, present.and_then(|rule| rule.each));
+    send_default(&admin, (&path, directory), Some(each)).await?;
+    if each.inodes.is_none() {
+        eprintln!("dfs: without --inodes, one user's empty files can fill the masters");
+    }
+    text::print(out, default_line(&path, each))?;
+    if args.no_wait {
+        return Ok(());
+    }
+    let mut job = Job::new(admin, place, &args.named.master);
+    let passed = async |admin: &Admin| ask_patiently!(admin, &path, propagated()).await;
+    job.watch("counting files", passed).await?;
+    let both = async |admin: &Admin| Ok((admin.quotas().await?, rules(admin).await?));
+    let (quotas, rules) = job.poll(both).await?;
+    let parent = quotas
+        .iter()
+        .find(|one| one.directory == directory)
+        .map(path_of);
+    let below = quotas.iter().filter(|one| path_of(one).parent() == parent);
+    let (with, without): (Vec<_>, Vec<_>) =
+        below.partition(|one| is_default(rules.get(&one.directory)));
+    let [with, without] = [with, without].map(|all| thousands(all.len() as u64));
+    text::print(
+        out,
+        format!("directories with this quota: {with}; with their own: {without}"),
+    )
+}
+
+fn path_of(quota: &QuotaStatus) -> &Path {
+    Path::new(OsStr::from_bytes(&quota.path))
+}
+
+fn is_default(rule: Option<&QuotaRule>) -> bool {
+    rule.is_some_and(|rule| rule.origin == QuotaOrigin::Default)
+}
+
+fn default_line(path: &str, each: Limits) -> String {
+    let bytes = each.bytes.map_or("unlimited bytes".to_owned(), show_bytes);
+    let inodes = each.inodes.map_or("unlimited".to_owned(), thousands);
+    format!("{path}: each subdirectory gets {bytes} and {inodes} inodes")
+}
+
 async fn show(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, inode, path) = find(&args.named).await?;
     let quotas = ask_patiently!(admin, "quotas", quotas_of(inode)).await?;
@@ -76,16 +158,43 @@ async fn list(args: &args::QuotaList, out: &mut dyn Write) -> Result<(), Failure
     let admin = Admin::of(&args.listing.master).await?;
     let mut quotas = admin.quotas().await?;
     quotas.retain(|one| one.limits.percent_used(one.bytes, one.inodes) >= args.above.unwrap_or(0));
-    match args.listing.json {
-        true => text::print(out, quotas.iter().map(as_json).collect::<Value>()),
-        false => print(&quotas, out),
+    let rules = rules(&admin).await?;
+    let each = |quota: &QuotaStatus| rules.get(&quota.directory)?.each;
+    if args.listing.json {
+        let described = quotas.iter().map(|quota| {
+            let mut value = as_json(quota);
+            if is_default(rules.get(&quota.directory)) {
+                value["default"] = json!(true);
+            }
+            if let Some(each) = each(quota) {
+                value["each"] = json!({"bytes_max": each.bytes, "inodes_max": each.inodes});
+            }
+            value
+        });
+        return text::print(out, described.collect::<Value>());
     }
+    print(&quotas, out)?;
+    quotas
+        .iter()
+        .filter_map(|quota| Some(default_line(&printable(&quota.path), each(quota)?)))
+        .try_for_each(|line| text::print(out, line))
 }
 
-async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
-    let (admin, directory, path) = find(args).await?;
+async fn remove(args: &args::QuotaRemove, out: &mut dyn Write) -> Result<(), Failure> {
+    let (admin, directory, path) = find(&args.named).await?;
+    if args.each {
+        send_default(&admin, (&path, directory), None).await?;
+        return text::print(out, format!("{path}: default quota removed"));
+    }
     ask_patiently!(admin, &path, remove_quota(directory)).await?;
-    writeln!(out, "{path}: quota removed").map_err(machine("print"))
+    let rest = match rules(&admin).await?.get(&directory) {
+        rule if is_default(rule) => "; its parent's default applies",
+        Some(rule) if rule.each.is_some() => {
+            "; add --each to remove the default of its subdirectories"
+        }
+        _ => "",
+    };
+    text::print(out, format!("{path}: quota removed{rest}"))
 }
 
 fn print(quotas: &[QuotaStatus], out: &mut dyn Write) -> Result<(), Failure> {

@@ -2,11 +2,11 @@
 
 use super::{target::Target, times::local};
 use crate::{
-    admin::PAGE_TIMEOUT,
+    admin::{PAGE_TIMEOUT, ask, if_offered},
     args,
     failure::Failure,
     files::attr,
-    text::{Table, count, print, printable, verbatim},
+    text::{Table, count, print, printable, user_and_program, verbatim},
 };
 use dfs_host::settings::show_bytes;
 use dfs_proto::{
@@ -23,14 +23,22 @@ pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(),
     let Some(subject) = target.contents().or(target.entry.clone()) else {
         return if args.json { print(out, "[]") } else { Ok(()) };
     };
-    let mut entries = all(&target, &subject).await?;
+    let names_users = subject.name.is_none() && target.admin.may_name_users();
+    let mut entries = match if_offered(all(&target, &subject, names_users).await)? {
+        Some(entries) => entries,
+        // An earlier relay has closed the link. Any other refusal is repeated.
+        None => {
+            let again = Target::of(&args.master, &args.path).await?;
+            all(&again, &subject, false).await?
+        }
+    };
     entries.sort_by_key(|entry| entry.removed);
     if args.json {
         return print(out, entries.iter().map(as_json).collect::<Value>());
     }
     let (mut table, none) = match subject.name {
         None => (
-            Table::new(&["REMOVED", "SIZE", "NAME"]),
+            Table::new(&["REMOVED", "SIZE", "BY", "NAME"]),
             "a removed name in it",
         ),
         Some(_) => (Table::new(&["SNAPSHOT", "SIZE", "MODIFIED"]), "this name"),
@@ -43,6 +51,7 @@ pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(),
         attr,
         snapshot,
         removed,
+        remover,
     } in entries
     {
         let (size, slash) = match attr.kind {
@@ -51,8 +60,9 @@ pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(),
             FileKind::Directory => (count(attr.size, "name"), "/"),
             _ => (show_bytes(attr.size), ""),
         };
+        let by = remover.map_or("-".to_owned(), |(uid, name)| user_and_program(uid, &name));
         table.line(match removed {
-            Some(time) => vec![local(time), size, printable(name.as_bytes()) + slash],
+            Some(time) => vec![local(time), size, by, printable(name.as_bytes()) + slash],
             None => vec![local(snapshot), size, local(attr.mtime)],
         });
     }
@@ -64,18 +74,29 @@ fn as_json(entry: &PastEntry) -> Value {
     object["name"] = verbatim(entry.name.as_bytes()).into();
     object["snapshot_unix_s"] = entry.snapshot.seconds.into();
     object["removed_unix_s"] = entry.removed.map(|time| time.seconds).into();
+    let (uid, program) = entry.remover.clone().unzip();
+    object["removed_by_uid"] = uid.into();
+    object["removed_by_program"] = program.into();
     object
 }
 
 async fn all(
     target @ Target { admin, shown, .. }: &Target,
     subject: &Subject,
+    names_users: bool,
 ) -> Result<Vec<PastEntry>, Failure> {
     let (mut entries, mut after) = (Vec::new(), None);
     loop {
         let (client, asker) = (admin.revised(), target.asker(subject));
-        let page = client.history(within(PAGE_TIMEOUT), asker, subject.clone(), after);
-        let page = admin.answer(shown, page.await)?;
+        let (mut page, removers) = if names_users {
+            ask!(admin, shown, removals(asker, subject.clone(), after)).await?
+        } else {
+            let page = client.history(within(PAGE_TIMEOUT), asker, subject.clone(), after);
+            (admin.answer(shown, page.await)?, Vec::new())
+        };
+        for (entry, remover) in page.entries.iter_mut().zip(removers) {
+            entry.remover = remover;
+        }
         entries.extend(page.entries);
         after = page.next;
         if after.is_none() {

@@ -3,7 +3,7 @@
 use super::{snapshot::OFF, target::Target, times::local};
 use crate::{
     failure::Failure,
-    text::{count, print, printable, shell_word, thousands},
+    text::{count, print, printable, shell_word, thousands, user_and_program},
 };
 use dfs_host::settings::show_bytes;
 use dfs_proto::{
@@ -175,10 +175,10 @@ impl Outcome<'_> {
         if report.files + report.directories == 0 {
             return Ok(());
         }
-        let by = notes
-            .program
-            .as_ref()
-            .map(|name| format!(" by {}", printable(name.as_bytes())));
+        let by = notes.program.as_ref().map(|name| match notes.remover {
+            Some(uid) => format!(" by {}", user_and_program(uid, name)),
+            None => format!(" by {}", printable(name.as_bytes())),
+        });
         let by = by.unwrap_or_default();
         match report
             .removed

@@ -15,6 +15,7 @@ use dfs_host::{
 use dfs_proto::service::{
     Eviction, EvictionCause, NamedSnapshots, Offsite, OffsiteProgress, SnapshotSpace,
 };
+use dfs_proto::wire::DEFAULTS_REVISION;
 use serde_json::{Value, json};
 use std::{io::Write, time::Duration};
 
@@ -196,25 +197,34 @@ pub(super) async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<()
     let what = "the space of snapshots";
     admin.require_recent(what)?;
     let directories = ask!(admin, what, snapshot_directories(), LISTING_TIMEOUT).await?;
+    let causes = match admin.revised().revision {
+        DEFAULTS_REVISION.. => ask!(admin, what, snapshot_causes(), LISTING_TIMEOUT).await?,
+        _ => Vec::new(),
+    };
     if args.json {
         let evictions = ask!(admin, "the evictions", evictions()).await?;
         let directories = directories.iter().map(|one| {
             let path = (!one.path.is_empty()).then(|| verbatim(&one.path));
             json!({ "path": path, "bytes": one.bytes })
         });
+        let causes = causes.iter().map(|one| {
+            let path = (!one.path.is_empty()).then(|| verbatim(&one.path));
+            json!({ "path": path, "bytes": one.bytes, "bytes_bound": one.bound })
+        });
         let object = json!({
+            "metadata": causes.collect::<Value>(),
             "directories": directories.collect::<Value>(),
             "evictions": evictions.iter().map(eviction_json).collect::<Value>(),
         });
         return print(out, object);
     }
     let mut table = Table::new(&["OLD CONTENTS", "DIRECTORY"]);
+    let shown = |path: &[u8]| match path {
+        [] => "(elsewhere)".to_owned(),
+        path => printable(path),
+    };
     for one in &directories {
-        let path = match one.path.is_empty() {
-            true => "(elsewhere)".to_owned(),
-            false => printable(&one.path),
-        };
-        table.line(vec![show_bytes(one.bytes), path]);
+        table.line(vec![show_bytes(one.bytes), shown(&one.path)]);
     }
     let total = show_bytes(directories.iter().map(|one| one.bytes).sum());
     let table = table.render();
@@ -222,6 +232,18 @@ pub(super) async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<()
         out,
         format!("{table}only snapshots hold {total}; `dfs forget PATH` frees it"),
     )?;
+    if !causes.is_empty() {
+        let mut table = Table::new(&["OLD METADATA", "BOUND", "QUOTA OR FILE"]);
+        for one in &causes {
+            let bound = one.bound.map_or("-".to_owned(), show_bytes);
+            table.line(vec![show_bytes(one.bytes), bound, shown(&one.path)]);
+        }
+        let remedy = "`dfs policy set DIR --snapshots none` stops most of it";
+        print(
+            out,
+            format!("\n{}each master stores that; {remedy}", table.render()),
+        )?;
+    }
     for one in ask!(admin, "the evictions", evictions()).await? {
         print(
             out,

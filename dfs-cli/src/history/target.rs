@@ -30,6 +30,8 @@ pub(super) struct Target {
     pub(super) entry: Option<Subject>,
     /// The names after that one.
     pub(super) below: Vec<Name>,
+    /// Whether it is the present top of its mount, so that a copy beside it would be out of reach.
+    pub(super) is_top: bool,
     /// The inode that has the path now.
     pub(super) present: Option<Attr>,
 }
@@ -139,6 +141,10 @@ impl Target {
             names,
             entry,
             below,
+            is_top: present.is_some()
+                && place
+                    .mount()
+                    .is_some_and(|mount| mount.subdir().as_deref() == Some(inside)),
             present,
         })
     }

@@ -6,7 +6,11 @@ use super::{
     target::{Target, name_of},
     times::{self, local},
 };
-use crate::{admin::PAGE_TIMEOUT, args, failure::Failure};
+use crate::{
+    admin::{PAGE_TIMEOUT, ask},
+    args,
+    failure::Failure,
+};
 use dfs_host::{
     clock::{Clock, SystemClock},
     progress::{Progress, Unit},
@@ -68,13 +72,14 @@ pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Fa
     // A directory without removals may itself have replaced a removed one.
     let subjects = [
         target.contents().filter(|_| is_in_place),
-        target.entry.clone(),
+        target.entry.clone().filter(|_| !target.is_top),
     ];
     let mut first: Option<UndoAnswer> = None;
     for subject in subjects.into_iter().flatten() {
         let is_inside = subject.name.is_none();
         let request = request(subject.clone(), new_name.clone(), scope);
-        let answer = match follow(&mut target, named, request, work).await {
+        let token = request.token;
+        let mut answer = match follow(&mut target, named, request, work).await {
             Err(Failure::Refused {
                 source: FsError::Denied(_),
                 ..
@@ -88,6 +93,11 @@ pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Fa
                 true => oldest_removal(&mut target, args, subject).await,
                 false => None,
             };
+            if target.admin.may_name_users() {
+                // The files are back, so a missing name must not fail the command.
+                let remover = ask!(target.admin, "the remover", remover(token)).await;
+                answer.notes.remover = remover.unwrap_or_default();
+            }
             let outcome = Outcome {
                 target: &target,
                 new_name,

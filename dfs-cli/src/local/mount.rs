@@ -11,6 +11,7 @@ use crate::{
     place,
 };
 use dfs_host::report::snapshot_time;
+use dfs_proto::mount::{masters_of, split_source, with_ports};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -43,22 +44,50 @@ const IDENTITY: &str = "DFS_FUSE_IDENTITY";
 /// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Runs `dfs mount`.
-pub(crate) async fn run(args: &args::Mount, identity: Option<&Path>) -> Result<(), Failure> {
-    let cannot = |why: String| Failure::CannotMount {
-        dir: args.dir.clone(),
-        why,
+/// Returns the source as `MASTERS[:/PATH]`, and the mount point.
+fn operands<'a>(
+    args: &'a args::Mount,
+    identity: Option<&Path>,
+) -> Result<(String, &'a Path), Failure> {
+    let (typed, dir) = match &args.operands[..] {
+        [dir] => ("", dir),
+        [source, dir] if let Some(source) = source.to_str() => (source, dir),
+        _ => {
+            return Err(Failure::Declined(
+                "name one directory, after at most one source in UTF-8".to_owned(),
+            ));
+        }
     };
-    let named = args.master.as_deref().map(dfs_proto::mount::masters_of);
-    let master = match named.or_else(|| Some(clusters::joined(identity)?.0)) {
-        Some(master) => master,
+    let both = [typed, args.master.as_deref().unwrap_or_default()].map(masters_of);
+    let both = both.each_ref().map(|source| split_source(source));
+    let named = both
+        .iter()
+        .map(|one| one.0.to_owned())
+        .find(|masters| !masters.is_empty());
+    let masters = match named.or_else(|| Some(clusters::joined(identity)?.0)) {
+        Some(masters) => masters,
         None => place::of_this_machine()?.listed(),
     };
-    let dir = free(&args.dir).map_err(&cannot)?;
+    Ok(match both.iter().find_map(|one| one.1) {
+        Some(path) => (format!("{masters}:{path}"), dir),
+        None => (masters, dir),
+    })
+}
+
+/// Runs `dfs mount`.
+pub(crate) async fn run(args: &args::Mount, identity: Option<&Path>) -> Result<(), Failure> {
+    let (source, typed) = operands(args, identity)?;
+    let cannot = |why: String| Failure::CannotMount {
+        dir: typed.to_owned(),
+        why,
+    };
+    let dir = free(typed).map_err(&cannot)?;
+    // An automounter tries again at the next access.
+    let retries = args.background && !is_autofs(&dir);
     if is_autofs(&dir) {
         // Opening the directory triggers the automounter, unless the automounter runs this command.
         fs::read_dir(&dir).map_err(|error| cannot(error.to_string()))?;
-        if mount_of(&dir).is_some_and(|mount| mount.master.as_ref() == Some(&master)) {
+        if mount_of(&dir).is_some_and(|mount| masters_of(&mount.source) == source) {
             return Ok(());
         }
     }
@@ -73,13 +102,32 @@ pub(crate) async fn run(args: &args::Mount, identity: Option<&Path>) -> Result<(
     // Without a log, a pipe carries the errors of the start.
     let stderr = file.map_or_else(Stdio::piped, Stdio::from);
     let interrupted = interruption().map_err(|error| cannot(error.to_string()))?;
-    let mut child = start(args, identity, &dir, &master, stderr).map_err(&cannot)?;
+    let mut child = start(args, identity, &dir, (&source, retries), stderr).map_err(&cannot)?;
+    let starting = async {
+        match timeout(args.timeout, outcome(&dir, &mut child, false)).await {
+            Err(_) if retries => {
+                eprintln!("dfs: the mount is late; it continues in the background");
+                Ok(outcome(&dir, &mut child, true).await)
+            }
+            started => started,
+        }
+    };
     let started = tokio::select! {
-        started = timeout(args.timeout, outcome(&dir, &mut child)) => started,
+        started = starting => started,
         () = interrupted => return Err(cannot(cancel(&mut child).await)),
     };
     match started {
-        Ok(Ok(None)) => Ok(()),
+        Ok(Ok(None)) => {
+            let said = path.map(|path| logged_since(&path, logged));
+            for (_, warning) in said
+                .iter()
+                .flat_map(|said| said.lines())
+                .filter_map(|line| line.split_once(" WARN "))
+            {
+                eprintln!("dfs: {warning}");
+            }
+            Ok(())
+        }
         Ok(Ok(Some(status))) => {
             let piped = child.stderr.and_then(|pipe| io::read_to_string(pipe).ok());
             let said = path
@@ -156,11 +204,16 @@ fn start(
     args: &args::Mount,
     identity: Option<&Path>,
     dir: &Path,
-    master: &str,
+    (source, retries): (&str, bool),
     stderr: Stdio,
 ) -> Result<Child, String> {
     let mut command = program(DAEMON);
+    let (master, subdir) = split_source(source);
     command.arg(dir).args(["--master", master]);
+    // One word, because `daemon_of` takes any word for the mount point.
+    command.args(subdir.map(|path| format!("--subdir={path}")));
+    command.args((with_ports(master) != source).then(|| format!("--source={source}")));
+    command.args(retries.then_some("--retry"));
     if let Some(data) = master
         .parse()
         .ok()
@@ -228,8 +281,9 @@ fn open_log(dir: &Path) -> Result<(PathBuf, File), String> {
     Err(why)
 }
 
-/// Returns `None` once the daemon serves, or its exit status if it exits first.
-async fn outcome(dir: &Path, child: &mut Child) -> io::Result<Option<ExitStatus>> {
+/// Returns `None` once the daemon serves, or its exit status if it exits first. A daemon that `is_late`
+/// need only cover the directory.
+async fn outcome(dir: &Path, child: &mut Child, is_late: bool) -> io::Result<Option<ExitStatus>> {
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     loop {
         poll.tick().await;
@@ -238,8 +292,8 @@ async fn outcome(dir: &Path, child: &mut Child) -> io::Result<Option<ExitStatus>
         }
         if let Some(mount) = mount_of(dir).filter(|mount| mount.point == dir)
             && mount.fstype != AUTOFS
-            && let State::Serves(report) = mounts::ask(&mount).await
-            && report.lineage.supervisor == Some(child.id())
+            && (is_late
+                || matches!(mounts::ask(&mount).await, State::Serves(report) if report.lineage.supervisor == Some(child.id())))
         {
             return Ok(None);
         }

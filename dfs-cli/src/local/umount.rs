@@ -194,7 +194,7 @@ fn mount(dir: &Path) -> Result<(Mount, Option<PathBuf>), Failure> {
     let mounts = mounts::all().unwrap_or_default();
     let (mount, below) =
         mounts::enter(&absolute, &mounts, |at| fs::read_link(at).ok()).ok_or_else(no_mount)?;
-    match below == mount.root {
+    match below == mount.top() {
         true => {
             let first = mounts.iter().find(|other| other.device == mount.device);
             let first = first.filter(|first| *first != mount);

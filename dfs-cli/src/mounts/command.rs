@@ -86,7 +86,11 @@ pub(crate) async fn waiting(point: Option<&Path>, inode: Option<InodeId>) -> Vec
 fn render(mount: &Mount, state: &State) -> String {
     let at = printable(mount.point.as_os_str().as_bytes());
     let master = printable(mount.master.as_deref().unwrap_or_default().as_bytes());
-    let mut text = format!("{at}  from {master}, ");
+    let subdir = mount
+        .subdir()
+        .map(|path| printable(path.as_os_str().as_bytes()));
+    let subdir = subdir.map(|path| format!(":{path}")).unwrap_or_default();
+    let mut text = format!("{at}  from {master}{subdir}, ");
     match state {
         State::Serves(report) => {
             let total = report.requests_total;
@@ -147,6 +151,17 @@ fn serving(text: &mut String, report: &MountReport) {
             format_args!("  runs {version}; reloads: {handovers}, crashes: {crashes}"),
         );
     }
+    if let Some(cache) = &report.disk_cache {
+        let state = match &cache.failure {
+            Some(why) => format!("is bypassed: {why}"),
+            None => format!(
+                "holds up to {}",
+                dfs_host::settings::show_bytes(cache.bytes_max)
+            ),
+        };
+        let words = printable(format!("the disk cache {} {state}", cache.folder).as_bytes());
+        line(text, format_args!("  {words}"));
+    }
     if lost_files > 0 {
         line(
             text,
@@ -187,7 +202,7 @@ fn age(pending: &Pending) -> String {
 fn value(mount: &Mount, state: &State) -> Value {
     let mut value = json!({
         "point": mount.point.to_string_lossy(),
-        "root": mount.root.to_string_lossy(),
+        "root": mount.top().to_string_lossy(),
         "device": mount.device,
         "master": mount.master,
         "state": match state {
@@ -206,6 +221,7 @@ fn value(mount: &Mount, state: &State) -> Value {
             "requests": report.requests,
             "waits": report.waits,
             "lineage": report.lineage,
+            "disk_cache": report.disk_cache,
         }),
         State::Frozen { pid, waiting } | State::Silent { pid, waiting, .. } => {
             json!({ "pid": pid, "kernel_waiting": waiting })
@@ -245,6 +261,7 @@ mod tests {
         };
         State::Serves(MountReport {
             lineage: Lineage::default(),
+            disk_cache: None,
             pid: 17,
             version: "1".to_owned(),
             metrics: None,

@@ -74,7 +74,7 @@ pub(crate) fn enter<'a>(
     }
     let mount = ours(&at, mounts)?;
     let below = at.strip_prefix(&mount.point).ok()?;
-    Some((mount, mount.root.join(below)))
+    Some((mount, mount.top().join(below)))
 }
 
 fn ours<'a>(path: &Path, mounts: &'a [Mount]) -> Option<&'a Mount> {

@@ -5,7 +5,7 @@ use dfs_host::disk::send_file;
 use dfs_proto::{
     attr::Attr,
     error::FsError,
-    mount::{proving_relay_names, relay_names},
+    mount::{TRANSLATES_IDS, proving_relay_names, relay_names},
     service::AdminClient,
     wire::{Client, Link, PROTOCOL_VERSION, Revised, within},
 };
@@ -25,8 +25,8 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// The answer of a mount about its root.
 pub(crate) enum Root {
-    /// The mount's relay, and the root's attributes.
-    Found(Revised<AdminClient>, Box<Attr>),
+    /// The mount's relay, the root's attributes, and whether the mount maps ids or squashes this user.
+    Found(Revised<AdminClient>, Box<Attr>, bool),
     /// The mount has no relay, or refuses this user.
     NotRelayed,
     /// The mount is frozen, or reaches no master.
@@ -42,7 +42,10 @@ pub(crate) async fn root(point: &Path, patience: Duration) -> Root {
         };
         let left = until.duration_since(Instant::now());
         match mount.client.find(within(left), "/".into()).await {
-            Ok(Ok(root)) => return Root::Found(mount, root.into()),
+            Ok(Ok(root)) => match mount.client.find(within(left), TRANSLATES_IDS.into()).await {
+                Ok(Err(FsError::Unavailable(_))) | Err(_) => sleep(RETRY).await,
+                Ok(found) => return Root::Found(mount, root.into(), found.is_ok()),
+            },
             Ok(Err(FsError::Unavailable(_))) | Err(RpcError::DeadlineExceeded) => {
                 sleep(RETRY).await
             }

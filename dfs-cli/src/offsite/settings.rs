@@ -3,14 +3,14 @@
 use crate::{
     admin::{Admin, PAGE_TIMEOUT, ask},
     failure::{Failure, machine},
-    files::cold,
+    files::{cold, quota},
     place::Place,
     text::printable,
 };
 use dfs_proto::{
     block::Copies,
     id::InodeId,
-    service::{ColdRule, ColdSetting, Retention},
+    service::{ColdRule, ColdSetting, QuotaOrigin, Retention},
     view::Limits,
 };
 use serde::{Deserialize, Serialize};
@@ -57,6 +57,8 @@ pub(super) struct Settings {
     floor: u64,
     #[serde(default)]
     cold: Vec<(Stored, ColdRule)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    default_quotas: Vec<(Stored, Limits)>,
 }
 
 /// The directory of a restore.
@@ -85,9 +87,22 @@ impl Settings {
     /// The present settings of the directories that the snapshot at `root` has.
     pub(super) async fn fetch(admin: &Admin, root: &Path) -> Result<Settings, Failure> {
         let (quotas, policies) = (admin.quotas().await?, admin.policies().await?);
-        let quotas = quotas.iter().filter(|one| one.limits != Limits::default());
+        let rules = quota::rules(admin).await?;
+        let default_quotas = quotas
+            .iter()
+            .filter_map(|one| Some((Stored::of(&one.path), rules.get(&one.directory)?.each?)))
+            .collect();
+        let quotas =
+            quotas.iter().filter(
+                |one| match rules.get(&one.directory).map(|rule| rule.origin) {
+                    Some(QuotaOrigin::Default) => false,
+                    Some(QuotaOrigin::Exception) => true,
+                    Some(QuotaOrigin::Own) | None => one.limits != Limits::default(),
+                },
+            );
         let excluded = ask!(admin, "policies", exclusions()).await?;
         let mut settings = Settings {
+            default_quotas,
             quotas: quotas
                 .map(|one| (Stored::of(&one.path), one.limits))
                 .collect(),
@@ -117,6 +132,7 @@ impl Settings {
 
     fn retain(&mut self, is_wanted: impl Fn(&Stored) -> bool) {
         self.quotas.retain(|(path, _)| is_wanted(path));
+        self.default_quotas.retain(|(path, _)| is_wanted(path));
         self.policies.retain(|(path, _)| is_wanted(path));
         self.cold.retain(|(path, _)| is_wanted(path));
         self.without_snapshots.retain(is_wanted);
@@ -181,6 +197,10 @@ impl Settings {
 
     /// Sets the quotas, which the files may exceed. A restore of a `whole` file system also sets the retention.
     pub(super) async fn complete(&self, to: &Destination, is_whole: bool) -> Result<(), Failure> {
+        for (path, each) in &self.default_quotas {
+            let (shown, directory) = to.directory(path).await?;
+            quota::send_default(&to.admin, (&shown, directory), Some(*each)).await?;
+        }
         for (path, limits) in &self.quotas {
             let (shown, directory) = to.directory(path).await?;
             ask!(

@@ -40,6 +40,7 @@ async fn excluded(master: &args::Master, path: &Path) -> Result<String, Failure>
         path: Path::new("/").join(path).into_os_string().into_vec(),
         mounted: None,
     });
+    admin.check_top(&place, master.timeout).await?;
     admin.resolve(&mut place, true).await?;
     let text = String::from_utf8(place.path).unwrap_or_default();
     let names = Vec::from_iter(text.split('/').filter(|name| !["", "."].contains(name)));

@@ -135,7 +135,7 @@ pub(super) async fn is_accepted(credentials: &Credentials, masters: &str) -> boo
         filesystem: Some(FilesystemId(credentials.filesystem())),
     };
     let keyring = Keyring::of(credentials.clone());
-    for address in masters
+    for address in dfs_proto::mount::with_ports(masters)
         .split(',')
         .flat_map(|text| text.trim().parse::<Address>())
     {

@@ -143,6 +143,7 @@ pub(super) async fn mount(
 pub(super) async fn existing_mount(identity: &Credentials) -> Option<PathBuf> {
     for mount in mounts::all().ok()?.into_iter().filter(clusters::is_trusted) {
         if let Some(masters) = &mount.master
+            && mount.subdir().is_none()
             && is_accepted(identity, masters).await
             && matches!(mounts::ask(&mount).await, State::Serves(_))
         {

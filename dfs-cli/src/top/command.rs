@@ -21,7 +21,7 @@ type Update = Result<Overview, Failure>;
 /// Runs `dfs top`.
 pub(crate) async fn run(args: &args::Top, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
-    let first = ask!(admin, "the activity", activity()).await?;
+    let first = overview(&admin).await?;
     let later = stream::unfold(admin, |mut admin| async move {
         sleep(args.interval).await;
         Some((poll(&mut admin, &args.master).await, admin))
@@ -32,12 +32,20 @@ pub(crate) async fn run(args: &args::Top, out: &mut dyn Write) -> Result<(), Fai
     }
 }
 
+async fn overview(admin: &Admin) -> Update {
+    let mut overview = ask!(admin, "the activity", activity()).await?;
+    if admin.may_name_users() {
+        overview.users = ask!(admin, "the activity", users()).await?;
+    }
+    Ok(overview)
+}
+
 /// Asks the master, over a new link if the old one has failed.
 async fn poll(admin: &mut Admin, named: &args::Master) -> Update {
-    match ask!(admin, "the activity", activity()).await {
+    match overview(admin).await {
         Err(Failure::Unreachable { .. }) => {
             *admin = Admin::reach(admin.masters.clone(), named.timeout).await?;
-            ask!(admin, "the activity", activity()).await
+            overview(admin).await
         }
         answer => answer,
     }

@@ -1,6 +1,7 @@
 //! Renders an overview as one line of JSON. Scripts rely on the keys.
 
-use dfs_proto::activity::{DirectoryLoad, MinionLoad, MountLoad, Overview, Rates};
+use crate::text::user_name;
+use dfs_proto::activity::{DirectoryLoad, MinionLoad, MountLoad, Overview, Rates, UserLoad};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ pub(super) fn render(overview: &Overview) -> String {
         "mounts": Value::from_iter(overview.mounts.iter().map(mount)),
         "minions": Value::from_iter(overview.minions.iter().map(minion)),
         "directories": Value::from_iter(overview.directories.iter().map(directory)),
+        "users": Value::from_iter(overview.users.iter().map(user)),
     });
     value.to_string()
 }
@@ -44,6 +46,19 @@ fn directory(directory: &DirectoryLoad) -> Value {
         "path": directory.path.as_deref().map(String::from_utf8_lossy),
     });
     with_rates(object, Some(directory.rates))
+}
+
+fn user(user: &UserLoad) -> Value {
+    let (pid, program) = user.process.clone().unzip();
+    let object = json!({
+        "uid": user.uid,
+        "name": user_name(user.uid),
+        "mounts": user.mounts,
+        "host": user.host,
+        "pid": pid,
+        "program": program,
+    });
+    with_rates(object, Some(user.rates))
 }
 
 /// Adds the rates to an object. Unknown rates are null.

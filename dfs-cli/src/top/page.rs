@@ -1,13 +1,15 @@
-//! Renders an overview as three tables. Their columns have fixed widths, so that a live view holds
+//! Renders an overview as tables. Their columns have fixed widths, so that a live view holds
 //! still.
 
 use crate::{
     history::times::local,
-    text::{count, printable, span},
+    text::{count, printable, span, user_name},
 };
 use console::measure_text_width;
 use dfs_host::settings::show_bytes;
-use dfs_proto::activity::{DirectoryLoad, Load, MinionLoad, MountLoad, Overview, Rates, Waiting};
+use dfs_proto::activity::{
+    DirectoryLoad, Load, MinionLoad, MountLoad, Overview, Rates, UserLoad, Waiting,
+};
 use std::time::Duration;
 
 /// The headings and widths of the figures. A table has the first few of them.
@@ -49,14 +51,18 @@ pub(super) fn render(overview: &Overview, size: Size) -> String {
     }
     let minions = overview.minions.iter().map(minion).collect();
     let directories = overview.directories.iter().map(directory).collect();
-    let tables = [
+    let mut tables = vec![
         ("MOUNT", 6, mounts),
         ("MINION", 5, minions),
         ("DIRECTORY", 4, directories),
     ];
+    if !overview.users.is_empty() {
+        tables.push(("USER", 3, overview.users.iter().map(user).collect()));
+    }
     // The title takes one line, and each table a blank line and its headings.
     let room = size.rows.saturating_sub(1 + 2 * tables.len());
-    let shares = share(room, tables.each_ref().map(|(_, _, rows)| rows.len()));
+    let wanted = Vec::from_iter(tables.iter().map(|(_, _, rows)| rows.len()));
+    let shares = share(room, &wanted);
     let mut page = format!(
         "{}: {}, {}\n",
         local(overview.now),
@@ -88,11 +94,11 @@ pub(super) fn outage(why: &str) -> String {
 }
 
 /// Divides lines evenly among tables. A short table leaves its rest to the others.
-fn share(mut room: usize, wanted: [usize; 3]) -> [usize; 3] {
-    let mut shares = [0; 3];
+fn share(mut room: usize, wanted: &[usize]) -> Vec<usize> {
+    let mut shares = vec![0; wanted.len()];
     while room > 0 && shares != wanted {
         for (share, wanted) in shares.iter_mut().zip(wanted) {
-            if room > 0 && *share < wanted {
+            if room > 0 && *share < *wanted {
                 *share += 1;
                 room -= 1;
             }
@@ -159,6 +165,15 @@ fn directory(directory: &DirectoryLoad) -> Row {
         None => format!("inode {}", directory.directory),
     };
     (name, rates(directory.rates))
+}
+
+/// `ann: python3, 4121 on node7 (12 mounts)`.
+fn user(user: &UserLoad) -> Row {
+    let process = user.process.as_ref();
+    let process = process.map_or(String::new(), |(pid, name)| format!(": {name}, {pid}"));
+    let (name, mounts) = (user_name(user.uid), count(user.mounts, "mount"));
+    let name = format!("{name}{process} on {} ({mounts})", user.host);
+    (printable(name.as_bytes()), rates(user.rates))
 }
 
 fn rates(rates: Rates) -> Vec<String> {

@@ -186,6 +186,7 @@ impl Directory for Remote {
             }
         };
         self.require(User::READ, &opened.attr)?;
+        at.dfs.accessed(opened.attr.inode);
         Ok(Box::new(Input {
             session: at.clone(),
             stat: stat_of(&opened.attr),

@@ -4,7 +4,7 @@ use super::{
     content::Content,
     job::{Job, cannot},
     local,
-    operand::Operand,
+    operand::{Operand, Route},
     tree::{Entry, Folder, Stat, Update, check_regular, draft_name, is_draft, unless},
 };
 use crate::{admin::this_user, args::CopyOptions, failure::Failure};
@@ -79,7 +79,11 @@ fn copy_at_once(
     (target, is_inside): (&Operand, bool),
     taken: &mut HashSet<String>,
 ) {
-    let (user, is_tree) = (&this_user(), options.recursive);
+    let user = &match &target.route {
+        Route::Session(session, _) => session.user.clone(),
+        Route::Local | Route::Mount => this_user(),
+    };
+    let is_tree = options.recursive;
     let (files, queue) = sync_channel::<Task<'_>>(QUEUE_MAX);
     let queue = Mutex::new(queue);
     let next = || queue.lock().recv().ok();

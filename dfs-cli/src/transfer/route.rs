@@ -103,7 +103,7 @@ fn needs_kernel(mount: &mounts::Mount, typed: &Path, place: &Place) -> bool {
     let is_up = |part: &Component<'_>| *part == Component::ParentDir;
     mount.is_read_only
         || mount.options.split(',').any(|option| option == "ro")
-        || mount.root != Path::new("/")
+        || mount.top() != Path::new("/")
         || typed
             .components()
             .skip_while(is_up)

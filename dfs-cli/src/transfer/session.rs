@@ -84,8 +84,11 @@ impl Session {
             .expect("a panic aborts");
         let dfs = dfs.map_err(as_io).map_err(machine("open a session"))?;
         dfs.enable_write_behind();
-        let (user, mask) = (this_user(), umask(Mode::all()));
+        let (mut user, mask) = (this_user(), umask(Mode::all()));
         umask(mask);
+        if user.uid == 0 && dfs.squashes_root() {
+            user.squash();
+        }
         Ok(Session {
             caller: Caller {
                 uid: user.uid,

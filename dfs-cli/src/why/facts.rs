@@ -115,7 +115,7 @@ impl<'a> Facts<'a> {
         all.join(", ")
     }
 
-    /// Returns the findings. `nothing_waits` means that the mount reported no pending request.
+    /// Returns the findings. `nothing_waits` means that the caller has found no other obstacle.
     pub(super) fn sentences(&self, nothing_waits: bool) -> Vec<String> {
         let mut said = self.reads();
         said.extend(self.writes());
@@ -160,25 +160,36 @@ impl<'a> Facts<'a> {
                 (copies, true) => format!(
                     "{bytes} of it have {} of {wanted}; repair is due: {}",
                     count(*copies as u64, "good replica"),
-                    self.repairs()
+                    self.repairs(*copies, others)
                 ),
                 (copies, false) => format!(
                     "{bytes} of it have {} of {wanted}; silent: {silent}; {}",
                     count(*copies as u64, "good replica"),
-                    self.repairs()
+                    self.repairs(*copies, others)
                 ),
             });
         }
         said
     }
 
-    fn repairs(&self) -> String {
+    /// The outlook for a block with this many good replicas, and further ones on `silent` minions.
+    fn repairs(&self, copies: usize, silent: &BTreeSet<MinionId>) -> String {
+        let usable = self
+            .status
+            .minions
+            .iter()
+            .filter(|one| !one.drains && one.liveness == Liveness::Alive && has_space(one));
         let repairs = &self.status.repairs;
         match (repairs.under_way, repairs.wanting) {
             (0, 0) => {
-                "nothing is copied yet: repair waits for a dead minion (`--repair-after`), or no \
-             other minion has free space"
-                    .to_owned()
+                let why = match (silent.is_empty(), usable.count() > copies) {
+                    (false, _) => {
+                        "repair waits until a silent minion returns or counts as lost (`--repair-after`)"
+                    }
+                    (true, false) => "repair needs another live minion with free space",
+                    (true, true) => "the master has yet to schedule it",
+                };
+                format!("nothing is copied yet: {why}")
             }
             (under_way, wanting) => format!(
                 "in the whole file system {} to be copied, {under_way} under way{}",
@@ -197,10 +208,6 @@ impl<'a> Facts<'a> {
     fn writes(&self) -> Vec<String> {
         let stay = || self.status.minions.iter().filter(|one| !one.drains);
         let alive = || stay().filter(|one| one.liveness == Liveness::Alive);
-        let has_space = |one: &&MinionStatus| {
-            let mut disks = one.disks.iter().filter(|disk| disk.failed.is_none());
-            disks.any(|disk| disk.bytes_free >= FREE_MIN)
-        };
         let least = usize::try_from(self.copies.least).unwrap_or(usize::MAX);
         let mut said = Vec::new();
         if alive().count() < least {
@@ -226,6 +233,11 @@ impl<'a> Facts<'a> {
         }
         said
     }
+}
+
+fn has_space(minion: &&MinionStatus) -> bool {
+    let mut disks = minion.disks.iter().filter(|disk| disk.failed.is_none());
+    disks.any(|disk| disk.bytes_free >= FREE_MIN)
 }
 
 #[cfg(test)]
@@ -299,6 +311,14 @@ mod tests {
         assert!(text.contains(
             "repair is due: in the whole file system 7 blocks are to be copied, 2 under way"
         ));
+    }
+
+    #[test]
+    fn a_due_repair_blames_only_a_cause_that_exists() {
+        let (mut status, blocks) = (cluster(), [(1, &[1, 2][..], true)]);
+        assert!(said(&status, &blocks).contains("has yet to schedule it"));
+        status.minions[2].drains = true;
+        assert!(said(&status, &blocks).contains("needs another live minion"));
     }
 
     #[test]

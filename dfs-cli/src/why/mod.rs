@@ -1,6 +1,7 @@
 //! `dfs why`: explains why access to a file is blocked, and suggests a remedy.
 
 mod facts;
+mod holders;
 
 use crate::{
     admin::{Admin, ask},
@@ -67,6 +68,9 @@ async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failur
         from = layout.until;
     }
     let mut sentences = mounts::waiting(place.mounted.as_deref(), Some(attr.inode)).await;
+    let found = holders::find(&admin, place, attr.inode).await?;
+    sentences.extend(holders::obstacles(&found, place));
     sentences.extend(facts.sentences(sentences.is_empty()));
+    sentences.extend(holders::notes(&found, attr.kind == FileKind::File));
     Ok(sentences)
 }
