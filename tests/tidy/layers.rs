@@ -226,7 +226,9 @@ const LAYERS: &[(&str, Layers)] = &[
         &[
             (
                 0,
-                &["settings", "errno", "fair", "attr", "accesses", "record"],
+                &[
+                    "settings", "errno", "fair", "ids", "attr", "accesses", "top", "record",
+                ],
             ),
             (
                 1,

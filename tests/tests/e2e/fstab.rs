@@ -40,6 +40,55 @@ mod as_root {
     }
 
     #[test]
+    fn a_subdirectory_serves_commands_and_the_past_across_a_reload_and_a_crash() {
+        on_a_machine(
+            r#"master "$PWD/default" 127.0.0.1:7400; export DFS_TIMEOUT=60s
+            dfs mount 127.0.0.1 n; top="n/a/b, c"; mkdir -p "$top/d"; ln -s a n/link; echo outside > n/f
+            refused() { fails dfs mount ":$1" m 2> out; grep "$2" out; }
+            refused /link/b '"/link" is a symbolic link'; refused /f 'not a directory'
+            refused /none 'does not exist'; refused /a/.. without
+            dfs mount ':/a//b, c/' m; dfs mounts | grep '7400:/a/b, c'
+            fails test -e m/f; ls m; echo inside > "$top/f"; grep inside m/f; ls m | grep -x f
+            chmod 751 "$top"; test "$(stat -c %a,%i m)" = "$(stat -c %a,%i "$top")"
+            ln -s "$PWD/m/d" m/in; ln -s ../../f m/out; mv m/f m/d; ln m/d/f m/f
+            dfs stat m/in/f; fails dfs ls m/out; dfs why m/f | grep '^/a/b, c/f'
+            dfs get m/f got; dfs put got m/put; grep inside "$top/put"
+            dfs quota set m --bytes 1MiB; df -k --output=size m | grep -w 1024
+            dfs snapshot create first --master 127.0.0.1; rm m/put
+            grep inside m/.snapshot/first/put; dfs undo m/put; grep inside m/put
+            fails dfs undo m --at first 2> out; grep "below it" out
+            mkdir old; dfs mount ':/a/b, c' old --at first; dfs reload old; grep inside old/put
+            mv n/a n/moved; mkdir -p "$top"; touch "$top/f"
+            fails dfs stat m/f 2> out; grep 'has moved' out
+            dfs reload m; echo reloaded > m/g; sync m/g
+            kill -KILL $(dfs mounts | sed -n 's|.*/m  from.* pid \([0-9]*\).*|\1|p')
+            eventually touch m/crashed; ls n/moved/b*/{g,crashed}; dfs umount m"#,
+        );
+    }
+
+    #[test]
+    fn a_mount_of_fstab_takes_no_writes_until_a_late_master_answers() {
+        on_a_machine(
+            r#"dfs mount "$M" n; mkdir n/home; echo text > n/home/f; dfs umount n
+            printf '#!/bin/sh\necho starting\n' > bin/systemctl
+            printf '#!/bin/sh\necho "$@" > /run/test/flagged\n' > bin/chattr; chmod +x bin/*
+            echo "$M:/home/ $PWD/m dfs defaults 0 0" > fstab
+            kill -STOP $MASTER; mount -a; fails touch m/astray; grep -x "+i $PWD/m" flagged
+            kill -CONT $MASTER; eventually grep text m/f; mount -a"#,
+        );
+    }
+
+    #[test]
+    fn a_mount_reports_its_disk_cache_and_mistyped_options() {
+        on_a_machine(
+            r#"warns() { dfs mount "$M" m -o "acl,$1" 2> out; grep "$2" out; dfs mounts > shown; dfs umount m; }
+            warns 'cache_dir=~/c' 'not expanded'; fails grep cache shown; test ! -e ./~
+            warns "cache_dir=$PWD/c,cache_size=50" 'cache_size: 50 B is too small'; grep 'holds up to 50 B' shown
+            touch file; warns "cache_dir=$PWD/file/c" 'Not a directory'; grep 'is bypassed' shown"#,
+        );
+    }
+
+    #[test]
     fn options_of_mount_and_remount_take_effect() {
         on_a_machine(
             r#"mount -t dfs "$M" m
@@ -63,8 +112,8 @@ mod as_root {
             mount -t autofs -o fd=7,minproto=5,maxproto=5,direct automounter m
             setsid ls m &
             timeout 30 head -c 1 <&7 > /dev/null
-            mount -t dfs "$M" m
-            echo text > m/file; dfs stat m/file"#,
+            dfs mount "$M" n; mkdir n/sub; mount -t dfs "$M:/sub" m
+            echo text > m/file; dfs stat m/file; grep text n/sub/file"#,
         );
     }
 

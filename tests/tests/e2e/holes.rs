@@ -45,6 +45,31 @@ fn stored(file: &File) -> u64 {
 }
 
 #[test]
+fn short_gaps_of_a_sequential_copy_make_no_extents() {
+    let mut cluster = Cluster::start();
+    let file = open(&cluster.path().join("database"));
+    let mut expected = vec![0; 4 << 20];
+    // Each page ends with data, but two in the middle are empty.
+    for page in (0..1024).filter(|page| !(500..502).contains(page)) {
+        let at = page * 4096 + 1700;
+        expected[at..at + 2396].fill(7);
+        file.write_all_at(&[7; 2396], at as u64)
+            .expect("is written");
+    }
+    file.sync_all().expect("is synced");
+    cluster.add_mount();
+    let there = cluster.mounts[1].path().join("database");
+    assert!(fs::read(&there).expect("is read") == expected);
+    let ranges = data(&File::open(&there).expect("is there"));
+    // A write that finds the buffer full leaves its gap.
+    assert!(ranges.len() < 20, "{} ranges", ranges.len());
+    assert!(ranges.iter().any(|range| range.1 == 500 * 4096));
+    assert!(ranges.iter().any(|range| range.0 == 502 * 4096 + 1700));
+    drop(file);
+    cluster.end();
+}
+
+#[test]
 fn seek_reports_unwritten_ranges_as_holes() {
     let mut cluster = Cluster::start();
     let path = cluster.path().join("sparse");

@@ -69,6 +69,7 @@ fn examples<T: CommandFactory + clap::Parser>(name: &str) {
         "no_resend",
         "fd_store",
         "notify_for",
+        "source",
         "tethered",
     ];
     let keys: BTreeSet<String> = T::command()

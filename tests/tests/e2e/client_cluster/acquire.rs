@@ -344,6 +344,28 @@ async fn deferred_creates_stop_exactly_at_a_quota() {
 }
 
 #[tokio::test]
+async fn a_quota_reserves_inodes_only_for_the_mounts_that_write_below_it() {
+    let cluster = Cluster::simulated().await;
+    let homes = old_tree(&cluster, 2, 1).await;
+    let (ann, bob) = (writer(&cluster).await, writer(&cluster).await);
+    let admin = cluster.local::<AdminClient>().await;
+    // Each quota has the margin for one mount.
+    let limits = Limits {
+        inodes: Some(2100),
+        bytes: None,
+    };
+    for (home, ..) in &homes {
+        let set = admin.set_quota(soon(), *home, limits).await;
+        set.unwrap().unwrap();
+    }
+    until_acquired(&ann, homes[0].0).await;
+    until_acquired(&bob, homes[1].0).await;
+    // An idle mount gives way.
+    sleep(PATIENCE).await;
+    until_acquired(&bob, homes[0].0).await;
+}
+
+#[tokio::test]
 async fn creates_in_a_long_old_directory_soon_need_no_lookup() {
     let cluster = Cluster::simulated().await;
     let (directory, ..) = old_tree(&cluster, 1, 300).await.remove(0);

@@ -2,11 +2,13 @@
 //!
 //! Most tests take each snapshot themselves, because they depend on which states are retained.
 
+mod causes;
 mod commands;
 mod diff;
 mod eviction;
 mod mishaps;
 mod programs;
+mod quotas;
 mod removers;
 mod space;
 mod undo;

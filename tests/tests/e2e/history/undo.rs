@@ -52,7 +52,7 @@ fn a_removed_tree_returns_from_automatic_snapshots() {
     });
     run(
         &cluster,
-        "rm -rf tree; sync .; says '-     tree/' dfs history",
+        "rm -rf tree; sync .; says ' (rm)  tree/' dfs history",
     );
     assert!(!cluster.mounts[1].path().join("tree").exists());
     run(
@@ -80,7 +80,7 @@ fn a_long_or_interrupted_removal_returns_from_the_snapshot_before_it() {
     ] {
         run(&cluster, &format!("{slowly}; {rest}"));
         shell::run(&format!("ls -lR {}", cluster.mounts[1].path().display()));
-        run(&cluster, "says 'removed by rm' dfs undo tree");
+        run(&cluster, "says ' (rm) ' dfs undo tree");
         assert_restored(&cluster);
     }
     cluster.end();

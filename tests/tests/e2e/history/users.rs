@@ -55,6 +55,37 @@ mod as_root {
     }
 
     #[test]
+    fn a_remover_is_named_only_to_the_readers_of_the_file() {
+        run(
+            r#"mkdir -m 777 lab; as 54321 sh -c 'touch lab/open; umask 077; touch lab/closed'; dfs snapshot create
+            as 54321 rm lab/{open,closed}; says '54321 (rm)  closed' dfs history lab
+            says '54321 (rm)  open' as 12 dfs history lab; grep -E ' - +closed' <<< $out
+            [ $(as 12 dfs history lab --json | grep -c '"removed_by_uid": 54321') = 1 ]
+            fails 'another user' as 12 dfs undo lab/closed; [[ $out != *54321* ]]
+            says 'removed by 54321 (rm)' dfs undo lab --dry-run; says 'removed by 54321 (rm)' as 12 dfs undo lab/open"#,
+        );
+    }
+
+    #[test]
+    fn holders_and_busy_users_are_named_only_to_an_administrator() {
+        run(
+            r#"mkdir lab other; for d in lab other; do dfs quota set $d --bytes 1MiB; done; host=$(uname -n)
+            ( exec 7> lab/log 8> lab/db 9> lab/closed; chmod 600 lab/closed; flock 9; flock -s 8 & wait $!
+            says "locked for reading on $host, by process $!" dfs why lab/db; [[ $out == *"open on $host"* && $out != *'nothing is'* ]]
+            says 'locked by a program' as 12 dfs why lab/db; [[ $out != *'open on'* && $out != *process* ]]
+            fails 'may not read' as 12 dfs why lab/closed; [[ $out != *locked* ]]
+            flock -u 9; says 'nothing is blocked' dfs why lab/closed
+            flock lab/db true & until says '1 request' dfs why lab/db; do kill -0 $!; done; flock -u 8; wait $!
+            head -c 8192 /dev/zero >&7; sync lab/log; rm lab/log; sync lab
+            says "8.00 KiB of the quota are in 1 removed file, open on $host" dfs why lab
+            out=$(as 12 dfs why lab; dfs why other); [[ $out != *removed* ]] )
+            chmod 777 other; as 54321 sh -c "while echo \$\$ >> other/job; test ! -e $top/stop; do sleep 0.1; done" &
+            until says '54321: sh, ' dfs top -n 1; do kill -0 $!; sleep 0.2; done; touch $top/stop; wait $!
+            [[ $out == *"54321: sh, $(head -1 other/job) on $host (1 mount)"* ]]; fails identity as 12 dfs top -n 1"#,
+        );
+    }
+
+    #[test]
     fn a_user_undoes_and_forgets_on_the_mount_of_roots_cluster() {
         run(
             r#"install -d -o 11 home; install -d -g 50 -m 2775 team; as 11 sh -c 'echo 1 > home/thesis; echo 2 > home/key'

@@ -90,6 +90,22 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn the_first_status_finds_the_paused_disk_of_a_lone_master() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        let disk = own_disk(&a, "var/lib/dfs/master", 1500);
+        a.ok("rm -df var/lib/dfs/master/lost+found");
+        one_master(&[&a]);
+        a.until("dfs events | grep -i 'cop[yi]'");
+        let frozen = Frozen(disk.path());
+        shell::ok(&frozen.command("--freeze"));
+        wait::last(Duration::from_secs(1));
+        // A change of its own would silence the master.
+        a.ok("dfs status > said || exit 0; grep 'disk of master a takes' said");
+        drop(frozen);
+        a.until("dfs status > said; ! grep 'disk of master' said");
+    }
+
+    #[test]
     fn a_followers_page_and_metrics_find_paused_idle_disks() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         let disk = own_disk(&c, "var/lib/dfs", 1500);

@@ -47,6 +47,8 @@ says f 'read again after a write' anew f
 says f 'chmod' chmod 600 f
 says f 'read after a chmod' anew f
 says f 'read again after a chmod' anew f
+chmod 644 f
+says f 'read from the page cache' cat f
 says f 'renamed there and back' rename
 says f 'read after a rename' anew f
 says f 'a name added' ln f g

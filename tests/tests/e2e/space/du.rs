@@ -25,7 +25,8 @@ mod as_root {
         run(
             r#"mkdir full near far; put 1 full/f; put 90 near/f; put 89 far/f; sync .
             dfs quota set far --bytes 100B; [[ $(dfs status) != *'dfs quota'* ]]
-            dfs quota set near --bytes 100B; dfs quota set full --inodes 2
+            dfs quota set near --bytes 100B --inodes 100,000; fails invalid dfs quota set full --inodes 1,5
+            fails 6months dfs cold after 6M; dfs cold after '6 months'; dfs quota set full --inodes 2
             says ' 180 B used' dfs status; says '"file_bytes": 180,' dfs status --json
             for form in '' --details; do says '3; 1 full, 1 more above 90 %' dfs status $form; done
             [ "$(dfs quota list --above 90 | grep -o '/.*' | sort | xargs)" = '/full /near' ]"#,
@@ -43,6 +44,8 @@ mod as_root {
             is '300 B 1 1 .,300 B 1 1 (total)' dfs du link; is '300 B 1 0 f,300 B 1 0 (total)' dfs du b/f
             mkdir -p odd/$'\e[2J\n\xff'; [ $(dfs du odd | wc -l) = 4 ]; [[ $(dfs du odd) != *$'\e'* ]]; says xff dfs du odd --json
             put 3000000 odd/new; says '"bytes": 3000401' dfs du --json; fails missing dfs du missing
+            is '300 B 1 0 f,300 B 1 0 (total of b/f),BYTES FILES DIRECTORIES NAME,300 B 1 1 .,300 B 1 1 (total of b)' dfs du b/f b
+            fails '(total of b)' dfs du missing b
             dfs snapshot create old; fails 'only present files' dfs du .snapshot/old"#,
         );
     }

@@ -32,6 +32,7 @@ mod as_root {
             ln -s mount-1/open link; refuses 'are refused' ./dfs rm -r link; test -e link/fixed
             mkfifo link/pipe; refuses 'is a pipe' ./dfs get /open/pipe; refuses 'is a pipe' ./dfs put new /open/pipe
             chown 7 team; setpriv --bounding-set=-chown ./dfs get /open/fixed team; cmp team link/fixed
+            touch -a -d @1 link/fixed; sync link/fixed; ./dfs get /open/fixed; ./dfs stat /open/fixed --json | grep -E 'accessed_unix_s": [0-9]{{10}}'
             refuses 'hide the snapshots' ./dfs put new /.snapshot"#,
             cluster.folder(),
             binary("dfs"),
@@ -54,6 +55,8 @@ mod as_root {
             export DFS_IDENTITY=$PWD/reader; dfs get /tree/file | cmp - tree/file
             refuses 'no such file' dfs get /secret; refuses 'leads out' dfs get /tree/../../secret
             refuses read-only dfs put -r tree /new; refuses read-only dfs rm -r /tree
+            flock mnt/dfs/jobs/tree/file dfs why /tree/file > said; grep 'client is read-only' said; grep 'locked by a program' said
+            test $(grep -c -e 'and written' -e 'open on' said) = 0
             export DFS_IDENTITY=$PWD/writer; for _ in new again; do dfs put -rT tree /new; done; dfs put -rT tree /
             same tree mnt/dfs/jobs/new; test $(stat -c %u mnt/dfs/jobs/new/file) = 65534"#
         ));

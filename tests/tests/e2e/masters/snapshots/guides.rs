@@ -2,7 +2,7 @@
 
 use super::{
     super::{
-        three_lines,
+        one_master, three_lines,
         upkeep::{recipe, source},
     },
     AS,
@@ -40,6 +40,58 @@ fn follow(machine: &Machine, guide: &str, before: &[(&str, &str)]) {
 
 mod waiting_as_root {
     use super::*;
+
+    #[test]
+    fn the_homes_of_the_guide_have_quotas_a_past_and_reachable_conflicts() {
+        let (_machines, [a, b, laptop]) = Machines::named(["a", "b", "laptop"]);
+        one_master(&[&a, &b]);
+        let layout = recipe("homes", "--each").replace("/mnt/", "mnt/");
+        a.ok(&layout.replace(" ann", " 1000").replace(" lab", " 50"));
+        laptop.ok(&a.ok("dfs invite client --squash-root | grep 'sudo dfs join'"));
+        let mount = "dfs mount :/home mnt/home -- --stop-timeout 1s";
+        laptop.ok(&format!("mkdir bin mnt/home; cp $DFS_BIN/dfs bin; {mount}"));
+        let ann = |line: &str| {
+            format!("{AS}; PATH=$PWD/bin:$PATH; cd mnt/home/ann; as 1000 bash -ec '{line}'")
+        };
+        laptop.ok(&ann(
+            "seq 9000 > notes; sync notes; df --output=itotal .; dfs stat notes",
+        ));
+        a.ok("dfs snapshot create first");
+        laptop.ok(&ann(
+            "rm notes; dfs undo notes; cmp notes .snapshot/first/notes",
+        ));
+
+        // Without minions, a write stays unsent, and the stopped mount saves it.
+        let save = |change: &str| {
+            let minions = "$(cat ../*/run/dfs/minion.pid)";
+            laptop.ok("rm -rf signs; install -d -o 1000 signs; mkfifo -m 666 signs/go");
+            let writer = laptop.start(&format!(
+                "{AS}; PATH=/usr/bin:$PATH as 1000 python3 -c 'import os, signal
+file = os.open(\"mnt/home/ann/notes\", os.O_WRONLY | os.O_APPEND); os.write(file, b\"early\\n\"); os.fsync(file)
+os.mkdir(\"signs/open\"); open(\"signs/go\"); os.write(file, b\"late\\n\"); os.mkdir(\"signs/written\"); signal.pause()'"
+            ));
+            laptop.until("test -e signs/open");
+            laptop.ok(r"dfs mounts | sed -n 's|.*/home  from.* pid \([0-9]*\).*|\1|p' > pid");
+            laptop.ok(&format!("kill -STOP {minions}; : > signs/go"));
+            laptop.until("test -e signs/written");
+            laptop.ok(&format!("{change}; kill -CONT {minions}"));
+            writer
+        };
+        drop(save("kill $(< pid); tail --pid $(< pid) -f /dev/null"));
+        a.ok("echo newer > mnt/dfs/home/ann/notes");
+        laptop.ok(&format!("dfs umount mnt/dfs; dfs mount mnt/dfs; {mount}"));
+        laptop.until(&ann("dfs conflicts | grep home/ann/notes"));
+        laptop.ok(&ann(
+            "mv notes newer; dfs conflicts take ../dfs-conflicts/*/ann/notes; grep late notes",
+        ));
+
+        let writer = save("kill -STOP $(< pid)");
+        a.ok("rm -r mnt/dfs/home");
+        laptop.ok("kill -CONT $(< pid)");
+        a.until("grep -r late mnt/dfs/dfs-conflicts");
+        drop(writer);
+        laptop.ok("dfs umount --force mnt/home");
+    }
 
     #[test]
     fn a_user_runs_the_examples_of_the_guides() {

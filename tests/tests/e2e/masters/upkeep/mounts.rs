@@ -83,6 +83,28 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_moved_or_removed_subdirectory_is_an_alarm_until_it_returns() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        a.ok("mkdir mnt/sub mnt/dfs/sub; dfs mount :/sub mnt/sub; echo text > mnt/sub/f; dfs snapshot create");
+        for (away, back) in [
+            ("mv mnt/dfs/{sub,moved}", "mv mnt/dfs/{moved,sub}"),
+            ("rm -r mnt/dfs/sub", "dfs reload mnt/sub; dfs undo mnt/sub"),
+            (
+                "test ! -e mnt/sub/g; rm -r mnt/dfs/sub",
+                "mkdir mnt/dfs/sub; echo text | tee mnt/dfs/sub/{f,g}",
+            ),
+        ] {
+            a.ok(away);
+            a.ok(&(printed(&a, kind::MOUNT_STALE, "mounts") + " | grep :/sub"));
+            a.ok(back);
+            until_ended(&a, kind::MOUNT_STALE);
+            a.ok("grep text mnt/sub/f; diff -r mnt/sub mnt/dfs/sub");
+        }
+        a.ok("dfs umount mnt/sub");
+    }
+
+    #[test]
     fn a_mount_of_another_build_is_noted_until_its_reload() {
         let (_machines, [a]) = Machines::named(["a"]);
         one_master(&[&a]);

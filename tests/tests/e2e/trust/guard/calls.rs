@@ -97,6 +97,8 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] Survey { session, request: Survey { directories: vec![], descends: false, root: inode, squash: false } }
         [Client] Distances { session, distances: Default::default() }
         [Client] EpochTimes { session }
+        [Client] ReportUsers { session, users: Default::default() }
+        [Client] SquashesRoot {}
         [Client] Holdings { session, after: InodeId(0) }
         [Client] Acquire { ticket, request }
         [Client] Late { session, late: late(session) }
@@ -136,6 +138,8 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Client, Admin] QuotasOf { inode }
         [Admin] SetQuota { directory, limits: Limits { bytes: None, inodes: Some(1) } }
         [Admin] RemoveQuota { directory }
+        [Admin] SetDefaultQuota { directory, each: None }
+        [Admin] QuotaRules { after: inode }
         [Admin] Quotas { after: inode, limit: 1 }
         [Admin] SetPolicy { directory, copies: None }
         [Admin] Policies { after: inode, limit: 1 }
@@ -154,6 +158,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Client, Admin] Occupancy {}
         [Client, Admin] Evictions {}
         [Admin] SnapshotDirectories {}
+        [Admin] SnapshotCauses {}
         [Admin] SetSnapshotFloor { bytes: 0 }
         [Admin] SetExclusion { directory: subject().directory, is_excluded: false }
         [Client, Admin] Exclusions {}
@@ -187,6 +192,10 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Client, Admin] ColdRules {}
         [Client, Admin] Usage { asker: Asker::privileged(), request: dfs_proto::service::UsageRequest { token: 1, directory: InodeId::ROOT, by_owner: false } }
         [Admin] Propagated {}
+        [Admin] Users {}
+        [Client, Admin] Holders { inode: InodeId::ROOT, is_detailed: true }
+        [Client, Admin] Removals { asker: Asker::privileged(), subject: subject(), after: None }
+        [Client, Admin] Remover { token: 9 }
         [Client, Admin] Diff { asker: Asker::privileged(), request: Default::default() }
         [Client, Admin] PollErase { asker: Asker::privileged(), subject: subject(), below: vec![], token: 1 }
         [Client, Admin] Erase { asker: Asker::privileged(), subject: subject(), below: vec![] }

@@ -13,7 +13,9 @@ use dfs_trust::{Credentials, Role};
 async fn assert_foreign(world: &World, member: &Member, session: SessionId) {
     let link = world.link(&world.address, &member.keyring, ServiceKind::Master);
     for (reply, _) in send::<_, MasterResponse>(link.await.unwrap(), calls::master(session)).await {
-        let has_none = reply.starts_with("OpenSession(Ok") || reply.starts_with("Statfs(Ok");
+        let has_none = ["OpenSession(Ok", "Statfs(Ok", "SquashesRoot(Ok"]
+            .iter()
+            .any(|start| reply.starts_with(start));
         assert!(has_none || reply.contains("Err(SessionEnded"), "{reply}");
     }
     assert!(world.leader().sessions.table.lock().is_open(session));

@@ -4,5 +4,6 @@ mod activity;
 mod behind;
 mod border;
 mod calls;
+mod ids;
 mod mounted;
 mod site;

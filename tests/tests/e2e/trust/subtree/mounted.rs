@@ -92,7 +92,7 @@ mod as_root {
             &folder,
             "seq 50000 > own/new; cmp all/home/ann/{new,public}; cmp own/{new,public}
             says 65534:65534 stat -c %u:%g own/new
-            chown 5:5 own/new; chown 0:0 own/new; says 65534:65534 stat -c %u:%g all/home/ann/new
+            fails 'not permitted' chown 5:5 own/new; chown 0:0 own/new; says 65534:65534 stat -c %u:%g all/home/ann/new
             fails denied cat own/secret; fails denied ls own/closed
             fails denied sh -c ': >> own/public'
             fails 'not permitted' chmod 666 own/public; fails 'not permitted' rm own/public

@@ -1,0 +1,88 @@
+//! Tests that a quota or a file pays for its own old rows on the masters.
+
+use super::{PATIENCE, holds, run};
+use dfs_tests::{cluster::Cluster, wait};
+
+#[test]
+fn a_quota_loses_its_oldest_churn_and_no_other_history() {
+    let cluster = Cluster::without_snapshots();
+    // Each round leaves 430 KiB, of which the bound holds two. Each removal has a snapshot before it.
+    run(
+        &cluster,
+        "mkdir -p ann/docs bob; dfs quota set ann --bytes 10MiB; head -c 400K /dev/urandom > $top/round
+        for f in ann/{early,fresh,docs/kept} bob/thesis; do seq 900 > $f; done
+        dfs snapshot create; rm ann/early bob/thesis
+        for n in 0 1 2 3 4; do
+            split -b 4096 $top/round ann/$n.
+            if [ $n = 0 ]; then dfs snapshot create named; else dfs snapshot create; fi
+            if [ $n = 1 ]; then sleep 1; date '+%F %T' > $top/then; sleep 1; fi
+            writer \"import glob; [os.remove(f) for f in glob.glob('ann/$n.*')]\"
+        done
+        rm ann/fresh; dfs snapshot space | grep -E '1\\... MiB +20.0 MiB +/ann'
+        dfs quota set ann --bytes 600KiB",
+    );
+    let bounded = "dfs snapshot space | grep -E '8.. KiB +1.17 MiB +/ann'";
+    wait::until(PATIENCE, "the eviction", || holds(&cluster, bounded));
+    run(
+        &cluster,
+        "says 'of old metadata below /ann' dfs status
+        for f in ann/{early,fresh} bob/thesis; do dfs undo $f; seq 900 | cmp - $f; done
+        for n in 1 2; do fails '' dfs undo ann/$n.aa; done; [[ $(dfs history ann) != *1.aa* ]]
+        for n in 3 4; do dfs undo ann/$n.aa; cmp -n 4096 ann/$n.aa $top/round; done
+        cat ann/.snapshot/named/0.* | cmp - $top/round
+        for past in ann/.snapshot/*; do seq 900 | cmp - \"$past/docs/kept\"; done
+        fails 'Input/output' bash -c 'for past in ann/.snapshot/*; do cat \"$past/1.aa\"; done; false'
+        fails copy/ dfs undo ann --at \"$(< $top/then)\" --as copy; cmp {ann,copy}/docs/kept; dfs check",
+    );
+    cluster.end();
+}
+
+#[test]
+fn a_fresh_removal_outlasts_the_smaller_old_contents_of_its_quota() {
+    let cluster = Cluster::without_snapshots();
+    run(
+        &cluster,
+        "mkdir ann; dfs quota set ann --bytes 100MiB; seq 99999 > ann/thesis
+        for n in 1 2 3 4 5 6; do head -c 400K /dev/zero > ann/$n; dfs snapshot create; rm ann/$n; done
+        dfs snapshot create; rm ann/thesis; dfs quota set ann --bytes 1MiB",
+    );
+    let bounded = "says 'hold 1.' dfs snapshot space";
+    wait::until(PATIENCE, "the eviction", || holds(&cluster, bounded));
+    run(
+        &cluster,
+        "dfs undo ann/thesis; seq 99999 | cmp - ann/thesis",
+    );
+    cluster.end();
+}
+
+mod as_root {
+    use super::*;
+    use dfs_tests::{cluster::Shape, logs};
+
+    #[test]
+    fn the_file_with_most_old_rows_pays_for_a_full_master() {
+        let mut cluster = Cluster::of(Shape {
+            master: vec!["--reserve=1MiB".into(), "--log-segment=1MiB".into()],
+            master_disk: Some(64),
+            snapshots: false,
+            ..Shape::default()
+        });
+        cluster.announce(logs::DISK_FULL);
+        run(
+            &cluster,
+            "seq 900 > thesis; touch image; dfs snapshot create; writer 'os.remove(\"thesis\")'
+            for n in $(seq 8); do
+                writer \"[os.setxattr('image', f'user.{i}', b'$n' * 60000) for i in range(16)]\"
+                dfs snapshot create
+            done; says /image dfs snapshot space",
+        );
+        cluster.disks()[0].fill(4 << 20);
+        let evicted = "says 'of /image, for space' dfs snapshot space";
+        wait::until(PATIENCE, "the eviction", || holds(&cluster, evicted));
+        run(
+            &cluster,
+            "dfs undo thesis; seq 900 | cmp - thesis; dfs check",
+        );
+        cluster.end();
+    }
+}
