@@ -23,10 +23,20 @@ recipe() {
 sudo() { "$@"; }
 systemctl() {
     case $* in
+        reenable*) [ -f "/etc/systemd/system/$2.service.d/dfs.conf" ] ;;
         'restart smbd') mkdir -p /run/samba; smbd ;;
         'restart nfs-ganesha') mkdir -p /run/ganesha; ganesha.nfsd -F -L STDERR & ;;
         *) return 1 ;;
     esac
+}
+
+# serve HEADING NAME: saves the heading's first block as NAME.sh, and runs the command of dfs-gateway@NAME.
+serve() {
+    local command
+    block "$1" 1 > "$2.sh"
+    command=$(sed -n '/^ExecStart=!/,/[^\]$/ { s/^ExecStart=!//; s/\$\$/$/g; s/%i/'"$2"'/; p }' \
+        /etc/systemd/system/dfs-gateway@.service)
+    env -i USER=team HOME=~team PATH=/run/test/bin:/usr/bin unshare --mount sh -c "$command" &
 }
 
 # team SCRIPT: runs a script as the user of the share.

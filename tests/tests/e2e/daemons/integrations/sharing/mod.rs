@@ -40,7 +40,7 @@ fn the_s3_recipe_works_as_documented() {
 }
 
 #[test]
-#[ignore = "needs rclone: scripts/test --integrations"]
+#[ignore = "needs Apache: scripts/test --integrations"]
 fn the_webdav_recipe_works_as_documented() {
     run("webdav");
 }

@@ -8,7 +8,7 @@ dav() {
 put() { dav "$2" -T "$1"; }
 get() { dav "$1"; }
 list() { dav '' -X PROPFIND -H 'Depth: 1'; }
-team 'recipe WebDAV 1' &
+serve WebDAV webdav
 within 30 listens 8443
 recipe WebDAV 2
 
@@ -24,7 +24,14 @@ find tree -type f -printf '%P\n' | while read -r file; do
     dav "received/$file" --create-dirs -o "back/$file"
 done
 diff -r tree back
-check_served_folder $other
+check_served_folder $other prints
+check_interruption $other curl --cacert gateway.crt --netrc-file dfs.netrc --limit-rate 300k -T large https://gateway:8443/replaced
+prints '*href="report.txt"*' get ''
+
+mkdir $other/links
+ln -s ~team/target $other/links/file
+dav links/ -X COPY -H 'Destination: https://gateway:8443/copied/' || true
+prints '' grep -rs outside $other/copied
 
 dav tree/empty -X LOCK -o /dev/null -d \
     '<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
