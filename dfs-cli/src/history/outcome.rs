@@ -33,8 +33,8 @@ pub(super) fn explain(target: &Target, refusal: UndoRefusal) -> String {
              and use --at TIME"
         ),
         UndoRefusal::NothingRemoved => {
-            "no snapshot has a removed file of this name. It was moved, or a program removed it \
-             between two snapshots. `dfs history` lists the removed names of a directory"
+            "no snapshot has a removed file of this name. It was moved or evicted, or a program removed \
+             it between two snapshots. `dfs history` lists the removed names of a directory"
                 .to_owned()
         }
         UndoRefusal::NameInUse => format!(

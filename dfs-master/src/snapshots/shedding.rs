@@ -58,7 +58,9 @@ impl Shedder {
             let begun = snapshots.scan(move |reader| {
                 let view = reader.view_tables();
                 let is_needed = is_short || view.any(all::quotas().prefix())?;
-                Ok(is_needed.then(|| Census::new(&view)).transpose()?)
+                Ok(is_needed
+                    .then(|| Census::new(&view, is_short))
+                    .transpose()?)
             });
             self.census = begun.await?.map(Box::new);
         }
@@ -99,7 +101,7 @@ impl Shedder {
         let mut census = measured.await?;
         if !census.is_scanning() {
             census.cut_quotas();
-            self.lacks_payer = is_short && !census.cut_largest(tables);
+            self.lacks_payer = is_short && census.is_short && !census.cut_largest(tables);
             (self.ended, self.recorded) = (snapshots.now(), BTreeSet::new());
             self.outdated_bytes = match census.bytes > LARGE_BYTES && census.cuts.is_empty() {
                 true => tables + census.bytes / 16,

@@ -228,7 +228,14 @@ impl<R: Rows> Reading<'_, R> {
             Some(last) => Ok(last.name.clone()),
             None => tree::name_of(Key::parse(&key)?),
         });
-        Ok(PastAnswer::Page(entries, next.transpose()?))
+        let next = match next.transpose()? {
+            // The listing ends with an error, so that no copy of it passes as complete (H8).
+            None if found.row.is_thinned() => {
+                Some(entries.last().ok_or_else(missing)?.name.clone())
+            }
+            next => next,
+        };
+        Ok(PastAnswer::Page(entries, next))
     }
 
     fn view(&self, Found { inode, row, .. }: &Found, from: u64) -> Result<View, FsError> {

@@ -21,6 +21,21 @@ pub(super) const NOW: u32 = u32::MAX;
 /// The endings of the files that SQLite keeps beside a database.
 pub(super) const LOGS: [&[u8]; 3] = [b"-wal", b"-shm", b"-journal"];
 
+/// Whether an eviction has taken entries from a state of a directory that lasted until `since` or longer.
+pub(super) fn is_thinned_since(
+    read: &impl Rows,
+    directory: InodeId,
+    since: Timestamp,
+) -> Result<bool, Damage> {
+    let (range, mut found) = (Key::Inode(directory).bytes().own_versions().prefix(), false);
+    versions(read, &range, |of, _, version| {
+        found |= version.ended.seconds >= since.seconds
+            && row::decode::<InodeRow>(of, version.row)?.is_thinned();
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(found)
+}
+
 /// An entry that a snapshot has, and that has ended since.
 #[derive(Clone, Debug)]
 pub(super) struct Removal {

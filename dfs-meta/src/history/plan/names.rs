@@ -198,11 +198,25 @@ impl Plan {
         }
     }
 
+    /// Whether an eviction has taken names that the undo would restore, from this `old` state or within its time.
+    fn lacks_names(
+        &self,
+        read: &impl Rows,
+        directory: InodeId,
+        old: Option<&InodeRow>,
+    ) -> Result<bool, Damage> {
+        match self.job.request.scope {
+            _ if old.is_some_and(InodeRow::is_thinned) => Ok(true),
+            UndoScope::Since(time) => tree::is_thinned_since(read, directory, time),
+            UndoScope::Latest | UndoScope::At(_) => Ok(false),
+        }
+    }
+
     /// Enters a present directory, and reports it if the trash or an eviction has cost the command a file there.
     fn enter_present(&mut self, read: &impl Rows, inode: InodeId) -> Result<(), Damage> {
         let state = |(_, snapshot)| tree::linked(&Past { read, snapshot }, inode);
         let old = self.command.map(state).transpose()?.flatten();
-        if self.incomplete.contains(&inode) || old.is_some_and(|old| old.is_thinned()) {
+        if self.incomplete.contains(&inode) || self.lacks_names(read, inode, old.as_ref())? {
             let path = self.walk.path(false);
             note(&mut self.notes.missing, || {
                 if path.is_empty() { ".".into() } else { path }
@@ -465,7 +479,7 @@ impl Plan {
         }
         let link = self.link(read, (inode, old), home)?;
         self.tally(wanted, old, link.is_some());
-        if old.is_thinned() {
+        if old.is_directory() && self.lacks_names(read, inode, Some(old))? {
             note(&mut self.notes.missing, || self.walk.path(true));
         }
         if link.is_none() {

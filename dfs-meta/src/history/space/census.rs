@@ -124,6 +124,8 @@ fn limited(read: &impl Rows, nearest: InodeId) -> Result<(InodeId, Option<u64>),
 pub struct Census {
     /// The size of all rows that may leave.
     pub bytes: u64,
+    /// Whether it has begun on a nearly full disk. The snapshots that are being read then lose rows too.
+    pub is_short: bool,
     /// The cuts, by the inode of their cause.
     pub cuts: BTreeMap<InodeId, Cut>,
     /// The retained snapshots at the start.
@@ -139,9 +141,10 @@ pub struct Census {
 
 impl Census {
     /// Begins a census.
-    pub fn new(read: &impl Rows) -> Result<Census, Damage> {
+    pub fn new(read: &impl Rows, is_short: bool) -> Result<Census, Damage> {
         let history = read.row::<HistoryRow>(())?.unwrap_or_default();
         Ok(Census {
+            is_short,
             snapshots: history.snapshots.iter().map(|one| one.number).collect(),
             ..Census::default()
         })
@@ -159,7 +162,7 @@ impl Census {
 
     /// Measures one step's rows.
     pub fn measure(&mut self, read: &impl Rows) -> Result<(), Damage> {
-        let pinned = pins::row(read)?.spared(true);
+        let pinned = untouchable(read, self.is_short)?;
         self.after = scan(read, self.after, &pinned, |old| {
             if pins::within(&self.snapshots, &old.during).is_empty() {
                 return Ok(());
@@ -255,7 +258,8 @@ impl Census {
 
     /// Finds the rows of the cuts among one step's rows. Also returns their causes.
     pub fn shed(&mut self, read: &impl Rows) -> Result<(Shed, BTreeSet<InodeId>), Damage> {
-        let (pinned, mut shed, mut causes) = (untouchable(read)?, Shed::default(), BTreeSet::new());
+        let pinned = untouchable(read, self.is_short)?;
+        let (mut shed, mut causes) = (Shed::new(self.is_short), BTreeSet::new());
         self.after = scan(read, self.after, &pinned, |old| {
             let quota = old
                 .owner

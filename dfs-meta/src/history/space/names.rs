@@ -142,7 +142,7 @@ pub fn by_directory(read: &impl Rows) -> Result<Vec<DirectorySpace>, Damage> {
 
 /// The quotas and files with the most old rows, largest first, and a last line for the rows of neither.
 pub fn by_cause(read: &impl Rows) -> Result<Vec<CauseSpace>, Damage> {
-    let (mut census, mut listed) = (Census::new(read)?, Vec::new());
+    let (mut census, mut listed) = (Census::new(read, true)?, Vec::new());
     census.measure(read)?;
     while census.is_scanning() {
         census.measure(read)?;

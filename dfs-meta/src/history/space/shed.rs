@@ -70,10 +70,13 @@ fn version_key(of: Key<'_>, until: u32) -> Bytes {
     Bytes::copy_from_slice(&Key::Version { of, until }.bytes())
 }
 
-/// The snapshots of names, a backup, clones and undos, in ascending order (H5, H7, H9).
-pub(super) fn untouchable(read: &impl Rows) -> Result<Vec<u32>, Damage> {
+/// The snapshots of names, a backup, clones and undos, in ascending order (H5, H7, H9). Those of readers
+/// count too, unless the master's disk `is_short`.
+pub(super) fn untouchable(read: &impl Rows, is_short: bool) -> Result<Vec<u32>, Damage> {
     let mut pins = pins::row(read)?;
-    pins.readers.clear();
+    if is_short {
+        pins.readers.clear();
+    }
     let all = BTreeSet::from_iter(pins.of_names().chain(pins.in_use()));
     Ok(Vec::from_iter(all))
 }
@@ -174,9 +177,19 @@ pub struct Shed {
     pub deleted: BTreeSet<Bytes>,
     /// The states of directories to mark.
     thinned: BTreeSet<Bytes>,
+    /// Whether the master's disk is nearly full.
+    is_short: bool,
 }
 
 impl Shed {
+    /// Begins a command without rows.
+    pub(super) fn new(is_short: bool) -> Shed {
+        Shed {
+            is_short,
+            ..Shed::default()
+        }
+    }
+
     /// Adds a row of a [`scan`], and the states that it affects.
     pub(super) fn add(&mut self, old: &OldRow<'_>, pinned: &[u32]) {
         self.deleted.insert(version_key(old.key, old.during.end));
@@ -192,7 +205,8 @@ impl Shed {
 
     /// Does nothing if a job has pinned one of the rows since the scan.
     pub(super) fn apply(&self, txn: &mut Txn<'_>, now: Timestamp) -> Result<(), Damage> {
-        let (pinned, mut found, mut blocks) = (untouchable(txn)?, Vec::new(), Vec::new());
+        let (pinned, mut found, mut blocks) =
+            (untouchable(txn, self.is_short)?, Vec::new(), Vec::new());
         for key in &self.deleted {
             if let (Key::Version { of, until }, Some(value)) = (Key::parse(key)?, txn.value(key)?) {
                 let since = Version::decode(key, value)?.since;

@@ -5,7 +5,8 @@ use dfs_tests::{cluster::Cluster, wait};
 
 #[test]
 fn a_quota_loses_its_oldest_churn_and_no_other_history() {
-    let cluster = Cluster::without_snapshots();
+    let mut cluster = Cluster::without_snapshots();
+    cluster.announce(&["not in the snapshot"]);
     // Each round leaves 430 KiB, of which the bound holds two. Each removal has a snapshot before it.
     run(
         &cluster,
@@ -32,7 +33,33 @@ fn a_quota_loses_its_oldest_churn_and_no_other_history() {
         cat ann/.snapshot/named/0.* | cmp - $top/round
         for past in ann/.snapshot/*; do seq 900 | cmp - \"$past/docs/kept\"; done
         fails 'Input/output' bash -c 'for past in ann/.snapshot/*; do cat \"$past/1.aa\"; done; false'
+        fails 'Input/output' bash -c 'for past in ann/.snapshot/*; do ls \"$past\" > /dev/null; done; false'
+        fails 'leaves out' dfs undo ann --since 1h --dry-run
         fails copy/ dfs undo ann --at \"$(< $top/then)\" --as copy; cmp {ann,copy}/docs/kept; dfs check",
+    );
+    cluster.end();
+}
+
+#[test]
+fn a_quota_spares_the_snapshot_of_a_running_reader() {
+    let mut cluster = Cluster::without_snapshots();
+    let round = "split -b 4096 $top/round ann/f.; dfs snapshot create
+        [ $n = 0 ] || writer \"import glob; [os.remove(f) for f in glob.glob('ann/f.*')]\"";
+    let first =
+        "mkdir ann; dfs quota set ann --bytes 500KiB; head -c 400K /dev/urandom > $top/round";
+    run(
+        &cluster,
+        &format!("{first}; n=0; {round}; dfs snapshot create first"),
+    );
+    cluster.add_mount_with(&["--at=first"]);
+    let churn = format!("dfs snapshot remove first; for n in 1 2 3 4 5; do {round}; done");
+    run(&cluster, &churn);
+    let evicted = "says 'of old metadata below /ann' dfs status";
+    wait::until(PATIENCE, "the eviction", || holds(&cluster, evicted));
+    let past = cluster.mounts.last().expect("it was added").path();
+    run(
+        &cluster,
+        &format!("cat {past:?}/ann/f.* | cmp - $top/round"),
     );
     cluster.end();
 }
@@ -76,9 +103,13 @@ mod as_root {
                 dfs snapshot create
             done; says /image dfs snapshot space",
         );
-        cluster.disks()[0].fill(4 << 20);
-        let evicted = "says 'of /image, for space' dfs snapshot space";
-        wait::until(PATIENCE, "the eviction", || holds(&cluster, evicted));
+        // Another program takes all but 4 MiB, also after the master has purged its log.
+        let evicted = format!(
+            "says 'of /image, for space' dfs snapshot space && exit; cd {:?}
+            fallocate -l $(( $(stat -fc '%a * %S' .) - (4 << 20) )) $(mktemp -p .); false",
+            cluster.disks()[0].path()
+        );
+        wait::until(PATIENCE, "the eviction", || holds(&cluster, &evicted));
         run(
             &cluster,
             "dfs undo thesis; seq 900 | cmp - thesis; dfs check",
