@@ -28,6 +28,8 @@ impl Topic for Terms {
 pub(crate) struct Subdir {
     pub(crate) inode: InodeId,
     pub(crate) path: String,
+    /// Whether it has left that path.
+    pub(crate) is_stale: bool,
 }
 
 impl Topic for Subdir {

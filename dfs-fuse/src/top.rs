@@ -4,9 +4,10 @@
 
 use dfs_proto::id::InodeId;
 use fuser::INodeNo;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 static TOP: AtomicU64 = AtomicU64::new(InodeId::ROOT.0);
+static IS_STALE: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn get() -> InodeId {
     InodeId(TOP.load(Ordering::Acquire))
@@ -14,6 +15,15 @@ pub(crate) fn get() -> InodeId {
 
 pub(crate) fn set(inode: InodeId) {
     TOP.store(inode.0, Ordering::Release);
+}
+
+/// Whether the directory has left its path.
+pub(crate) fn is_stale() -> bool {
+    IS_STALE.load(Ordering::Relaxed)
+}
+
+pub(crate) fn set_stale(is_stale: bool) {
+    IS_STALE.store(is_stale, Ordering::Relaxed);
 }
 
 /// The inode that a request addresses.

@@ -3,14 +3,7 @@
 use dfs_client::Dfs;
 use dfs_host::{boot, version};
 use dfs_proto::mount::{Ending, Lineage, MountHealth};
-use std::{
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
@@ -52,7 +45,7 @@ impl Reporter {
     }
 
     /// Runs until it is dropped.
-    pub(super) async fn run(self, is_stale: Arc<AtomicBool>) {
+    pub(super) async fn run(self) {
         let (mut recorded, mut recorded_at) = (None, Instant::now());
         let mut sent_at = Instant::now();
         loop {
@@ -62,7 +55,7 @@ impl Reporter {
             let mut health = self.present();
             health.has_unsent = sent_at.elapsed() >= UNSENT_AFTER;
             // A new leader does not know that a mount is stale, so each turn repeats it.
-            let is_stale = is_stale.load(Ordering::Relaxed);
+            let is_stale = crate::top::is_stale();
             health.ending = is_stale.then_some(Ending::Stale);
             let report = self.0.session_id().map(|session| (session, health));
             let is_due = is_stale || report != recorded || recorded_at.elapsed() >= REPEAT;

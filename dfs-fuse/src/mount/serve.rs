@@ -45,7 +45,7 @@ use fuser::{Config, Session, SessionACL};
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::AtomicBool},
+    sync::Arc,
     thread,
     time::Duration,
 };
@@ -140,8 +140,6 @@ pub(super) struct Parts {
     lock_attempts: Arc<RwLock<()>>,
     /// Nothing moves in a mount of the past.
     follower: Option<Arc<Follower>>,
-    /// Whether the mounted subdirectory has left its path.
-    is_stale: Arc<AtomicBool>,
     /// Background work that ends with the mount.
     pub(super) tasks: Vec<AbortOnDropHandle<()>>,
 }
@@ -178,10 +176,9 @@ impl Parts {
             task::spawn(adapter.past.clone().run()),
             task::spawn(adapter.root.clone().follow()),
         ];
-        let is_stale = Arc::<AtomicBool>::default();
         if let Some(path) = settings.subdir() {
             let shown = (path.to_owned(), options.is_past);
-            let work = subdir::follow(dfs.clone(), shown, invalidator.clone(), is_stale.clone());
+            let work = subdir::follow(dfs.clone(), shown, invalidator.clone());
             tasks.push(task::spawn(work));
         }
         let (files, lock_attempts) = (adapter.files(), adapter.lock_attempts.clone());
@@ -193,7 +190,6 @@ impl Parts {
                 files,
                 lock_attempts,
                 follower: (!options.is_past).then(|| adapter.follower.clone()),
-                is_stale,
                 tasks: tasks.into_iter().map(AbortOnDropHandle::new).collect(),
             },
             adapter,
@@ -232,7 +228,7 @@ pub(super) async fn run(
     let reports = AbortOnDropHandle::new(task::spawn(futures::future::join5(
         activity::report_users(dfs.clone(), answers.clone()),
         futures::future::OptionFuture::from(
-            (!process.settings.tethered).then(|| health.clone().run(parts.is_stale.clone())),
+            (!process.settings.tethered).then(|| health.clone().run()),
         ),
         relay::serve(point.device.clone(), dir.to_owned(), dfs.clone()),
         report::serve(point.device.clone(), dfs.clone(), answers.clone()),

@@ -6,13 +6,7 @@ use super::error::MountError;
 use crate::{forget::Invalidator, record::Subdir, top};
 use dfs_client::{Dfs, Error};
 use dfs_proto::{attr::FileKind, error::FsError, id::InodeId, name::Name};
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 use tokio::time::sleep;
 
 /// Interval between lookups of the path. The cache answers most of them.
@@ -56,16 +50,16 @@ pub(super) async fn enter(dfs: &Dfs, path: &str, retry: bool) -> Result<(), Moun
     Ok(dfs.statfs(inode).await.map(drop)?)
 }
 
-/// Records the top in the journal at once. The future keeps that record and `is_stale` current, and never ends.
+/// Records the top in the journal at once. The future keeps that record current, and never ends.
 pub(super) fn follow(
     dfs: Dfs,
     (path, is_past): (String, bool),
     invalidator: Invalidator,
-    is_stale: Arc<AtomicBool>,
 ) -> impl Future<Output = ()> {
     let mut subdir = Subdir {
         inode: top::get(),
         path,
+        is_stale: top::is_stale(),
     };
     let mut record = dfs.journal().write(&subdir);
     async move {
@@ -90,7 +84,11 @@ pub(super) fn follow(
                 invalidator.attributes(inode);
                 tracing::info!("the mount continues in the new {:?}", subdir.path);
             }
-            is_stale.store(found != Some(subdir.inode), Ordering::Relaxed);
+            let is_stale = found != Some(subdir.inode);
+            if std::mem::replace(&mut subdir.is_stale, is_stale) != is_stale {
+                drop(std::mem::replace(&mut record, dfs.journal().write(&subdir)));
+                top::set_stale(is_stale);
+            }
         }
     }
 }

@@ -131,11 +131,15 @@ impl<'a> Heir<'a> {
         stopped: impl Future<Output = ()>,
     ) -> Result<Option<Serving>, MountError> {
         // Until its end, the predecessor may have taken another directory.
-        if let Some(Subdir { inode, path }) =
-            self.journal.read().map_err(HandoverError::from)?.pop()
+        if let Some(Subdir {
+            inode,
+            path,
+            is_stale,
+        }) = self.journal.read().map_err(HandoverError::from)?.pop()
         {
             self.client.set_top(inode, &path);
             top::set(inode);
+            top::set_stale(is_stale);
         }
         let (has_store, is_saving) = (self.process.settings.fd_store.is_some(), Notify::new());
         let mut resuming = pin!(self.take_over(predecessor, is_saving.notified()));
