@@ -176,7 +176,17 @@ impl Directory for Remote {
 
     fn open(&self, name: &Name) -> Result<Box<dyn Source>> {
         let at = &self.session;
-        let open = |attr: Attr| at.wait(at.dfs.open(attr.inode, OpenHow::default()));
+        let open = |attr: Attr| {
+            at.wait(async {
+                loop {
+                    match at.dfs.open(attr.inode, OpenHow::default()).await {
+                        // A pause has ended the session during this open, which changes nothing.
+                        Err(dfs_client::Error::SessionLost) => {}
+                        opened => return opened,
+                    }
+                }
+            })
+        };
         let opened = match unless(ErrorKind::NotFound, open(self.lookup(name)?))? {
             Some(opened) => opened,
             // Another client has just replaced the file.
