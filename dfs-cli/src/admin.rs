@@ -581,7 +581,7 @@ pub(crate) fn this_user() -> User {
 }
 
 /// Whether this is root with more than a client's key.
-fn is_administrator() -> bool {
+pub(crate) fn is_administrator() -> bool {
     let role = keyring().principal().map(|one| one.role);
     geteuid().is_root() && role != Some(dfs_trust::Role::Client)
 }

@@ -209,8 +209,8 @@ pub(crate) enum Failure {
     },
     /// The mount is detached, but its daemon is still flushing.
     #[error(
-        "{} is detached, but after {} s its daemon (pid {pid}) is still flushing writes: let \
-         it finish", .dir.display(), .waited.as_secs()
+        "{} is detached, but after {} s its daemon (pid {pid}) is still flushing writes, or \
+         serves a copy of the mount in a container or service: let it finish, or stop those", .dir.display(), .waited.as_secs()
     )]
     StillFlushing {
         /// The mount.

@@ -100,7 +100,7 @@ pub(crate) struct QuotaList {
     pub(crate) listing: Listing,
 
     /// List only the quotas that have reached this share of a limit
-    #[arg(long, value_name = "PERCENT")]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     pub(crate) above: Option<u64>,
 }
 
@@ -173,6 +173,10 @@ fn parse_limit(text: &str) -> Result<Limit, UnitError> {
         "none" => Ok(Limit(None)),
         size => parse_bytes(size).map(|bytes| Limit(Some(bytes))),
     }
+}
+
+fn parse_percent(text: &str) -> Result<u64, ParseIntError> {
+    text.trim_end_matches(['%', ' ']).parse()
 }
 
 fn parse_count(text: &str) -> Result<Limit, ParseIntError> {

@@ -30,13 +30,13 @@ pub(crate) async fn run(args: &args::Ls, out: &mut dyn Write) -> Result<(), Fail
             false => print(out, line(Some(&attr), &name, target.as_deref())),
         };
     }
-    let bar = spinner();
+    let (bar, shown) = (spinner(), printable(&place.path));
     let mut separator = args.json.then_some("[");
     let mut buffered: Vec<Entry> = Vec::new();
     let (mut after, mut complete) = (0, false);
     while !complete {
         let most = ENTRIES_PER_ANSWER_MAX;
-        let page = ask!(admin, "the directory", list(attr.inode, after, most)).await?;
+        let page = ask!(admin, &shown, list(attr.inode, after, most)).await?;
         complete = page.complete || page.entries.is_empty();
         after = page.entries.last().map_or(after, |entry| entry.cookie);
         bar.inc(page.entries.len() as u64);

@@ -143,7 +143,7 @@ fn default_line(path: &str, each: Limits) -> String {
 
 async fn show(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, inode, path) = find(&args.named).await?;
-    let quotas = ask_patiently!(admin, "quotas", quotas_of(inode)).await?;
+    let quotas = ask_patiently!(admin, &path, quotas_of(inode)).await?;
     if args.json {
         return text::print(out, quotas.iter().map(as_json).collect::<Value>());
     }

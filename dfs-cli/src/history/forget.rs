@@ -82,6 +82,7 @@ pub(crate) async fn run(
     };
     let uid = target.asker(&subject).user.uid;
     let is_limited = target.admin.relayed.is_some() && uid != 0;
+    let may_be_squashed = uid == 0 && !crate::admin::is_administrator();
     let is_foreign = |attr: &Attr| attr.uid != uid && attr.kind != FileKind::Directory;
     if is_limited && target.present.as_ref().is_some_and(is_foreign) {
         return Err(target.not_undone("it belongs to another user; ask that user, or use sudo"));
@@ -98,7 +99,11 @@ pub(crate) async fn run(
         foreign,
     } = forgotten;
     if files + foreign + spared == 0 && target.present.is_none() && !is_repeat {
-        let whose = if is_limited { " of yours" } else { "" };
+        let whose = if is_limited || may_be_squashed {
+            " of yours"
+        } else {
+            ""
+        };
         return Err(target.not_undone(format!(
             "no snapshot has a file{whose} there; `dfs history` lists removed names"
         )));
@@ -137,6 +142,10 @@ pub(crate) async fn run(
         0 if is_limited && target.contents().is_some() => {
             print(out, "files of other users there keep their past")
         }
+        0 if may_be_squashed && target.contents().is_some() => print(
+            out,
+            "if this client squashes root, files of other users keep their past; a master's machine can forget those",
+        ),
         0 => Ok(()),
         _ => Err(target.not_undone(format!(
             "the past of {} of other users stays; use sudo to include them",

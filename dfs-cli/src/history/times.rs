@@ -5,7 +5,10 @@ use chrono::{
     DateTime, Datelike, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveTime, TimeDelta,
     TimeZone,
 };
-use dfs_host::{report::moment, settings::parse_duration};
+use dfs_host::{
+    report::moment,
+    settings::{mistaken_for_months, parse_duration},
+};
 use dfs_proto::time::{NANOS_PER_SECOND, Timestamp};
 use std::ops::RangeInclusive;
 
@@ -35,6 +38,9 @@ fn with_fraction(time: Timestamp, fraction: &str) -> String {
 
 /// Reads a time as the second, minute or day that it names.
 pub(crate) fn parse(text: &str, now: Timestamp) -> Result<RangeInclusive<Timestamp>, Failure> {
+    if let Some(why) = mistaken_for_months(text.trim().trim_end_matches("ago"), 12.0) {
+        return Err(Failure::Declined(why));
+    }
     let now = Local.timestamp_opt(now.seconds, 0).single();
     let read = now.and_then(|now| read(text, &now));
     let (firsts, seconds) = read.ok_or_else(|| Failure::NotATime(text.to_owned()))?;
@@ -139,6 +145,7 @@ mod tests {
             let read = parse(&text, at(1_800_000_000, 0)).unwrap();
             assert_eq!(*read.start(), at(time.seconds, 0), "{text}");
         }
+        assert!(parse("6M ago", time).is_err() && parse("30M ago", time).is_ok());
         assert!(local(at(i64::MAX, 0)).ends_with(" UTC"));
     }
 

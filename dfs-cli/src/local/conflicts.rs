@@ -352,6 +352,17 @@ fn list(args: &args::Conflicts, out: &mut dyn Write) -> Result<(), Failure> {
     }
     let text = match (args.json, values.is_empty()) {
         (true, _) => format!("{:#}\n", json!(values)),
+        (false, true)
+            if chosen(args.dir.as_deref())?
+                .iter()
+                .any(|one| one.subdir().is_some()) =>
+        {
+            format!(
+                "no file of this user is set aside here\nChanges that met the removal of a mounted directory are in \
+             dfs-conflicts of the root; look on a mount of the whole file system.\n{}",
+                saved::text()
+            )
+        }
         (false, true) => format!("no file of this user is set aside\n{}", saved::text()),
         (false, false) => format!(
             "{text}Settle a file or folder with `dfs conflicts take PATH` or `dfs conflicts discard PATH`.\n{}",

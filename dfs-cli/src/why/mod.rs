@@ -53,7 +53,8 @@ async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failur
     check_reach(&admin, &mut condition).await;
     let attr = admin.find(place, true).await?;
     let mut facts = Facts::of(&condition.status, attr.policy);
-    for quota in ask!(admin, "quotas", quotas_of(attr.inode)).await? {
+    let shown = printable(&place.path);
+    for quota in ask!(admin, &shown, quotas_of(attr.inode)).await? {
         facts.quota(&quota);
     }
     let mut from = 0;

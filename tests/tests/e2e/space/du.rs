@@ -29,7 +29,7 @@ mod as_root {
             fails 6months dfs cold after 6M; dfs cold after '6 months'; dfs quota set full --inodes 2
             says ' 180 B used' dfs status; says '"file_bytes": 180,' dfs status --json
             for form in '' --details; do says '3; 1 full, 1 more above 90 %' dfs status $form; done
-            [ "$(dfs quota list --above 90 | grep -o '/.*' | sort | xargs)" = '/full /near' ]"#,
+            [ "$(dfs quota list --above 90% | grep -o '/.*' | sort | xargs)" = '/full /near' ]"#,
         );
     }
 

@@ -101,7 +101,7 @@ mod waiting_as_root {
             until_ended(&a, kind::MOUNT_STALE);
             a.ok("grep text mnt/sub/f; diff -r mnt/sub mnt/dfs/sub");
         }
-        a.ok("dfs umount mnt/sub");
+        a.ok("dfs conflicts mnt/sub | grep 'of the root'; dfs umount mnt/sub");
     }
 
     #[test]

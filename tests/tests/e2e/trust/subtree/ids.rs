@@ -30,9 +30,9 @@ mod as_root {
             for past in .snapshot/first/$file ann/open/.snapshot/first/file; do ann cat $past; fails '' cat $past; done
             cat tmp/{linked,public,listed}; ann ln tmp/linked ann/again; cat tmp/linked
             mkdir tmp/own; dfs put ../../new tmp/own; chmod 600 tmp/own/new; mv tmp/own/new tmp; says new ls tmp
-            fails 'not permitted' mv tmp/new tmp/public; rm tmp/new; dfs undo tmp/new
+            fails 'not permitted' mv tmp/new tmp/public; rm tmp/new; dfs undo tmp/new; says 'keep their past' dfs forget tmp
             cd ../..; dfs reload; fails denied cat mnt/dfs/$file
-            dfs umount mnt/dfs; export DFS_MASTER=$(dfs master list --json | jq -r '[.. | .address? // empty][0]')
+            dfs umount mnt/dfs; export DFS_MASTER=$(dfs master list --json | grep -oE '[0-9.]{7,}:[0-9]+' | sed -n 1p)
             for line in rm get 'put new'; do fails denied dfs $line /$file; done"#,
         );
 
