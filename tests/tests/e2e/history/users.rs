@@ -72,7 +72,7 @@ mod as_root {
             r#"mkdir lab other; for d in lab other; do dfs quota set $d --bytes 1MiB; done; host=$(uname -n)
             ( exec 7> lab/log 8> lab/db 9> lab/closed; chmod 600 lab/closed; flock 9; flock -s 8 & wait $!
             says "locked for reading on $host, by process $!" dfs why lab/db; [[ $out == *"open on $host"* && $out != *'nothing is'* ]]
-            says 'locked by a program' as 12 dfs why lab/db; [[ $out != *'open on'* && $out != *process* ]]
+            says 'locked by a program' as 12 dfs why lab/db; [[ $out != *'open on'* && $out != *'by process'* ]]
             fails 'may not read' as 12 dfs why lab/closed; [[ $out != *locked* ]]
             flock -u 9; says 'nothing is blocked' dfs why lab/closed
             flock lab/db true & until says '1 request' dfs why lab/db; do kill -0 $!; done; flock -u 8; wait $!

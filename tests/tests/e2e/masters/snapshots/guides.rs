@@ -82,7 +82,7 @@ os.mkdir(\"signs/open\"); open(\"signs/go\"); os.write(file, b\"late\\n\"); os.m
         laptop.ok(&format!("dfs umount mnt/dfs; dfs mount mnt/dfs; {mount}"));
         laptop.until(&ann("dfs conflicts | grep home/ann/notes"));
         laptop.ok(&ann(
-            "mv notes newer; dfs conflicts take ../dfs-conflicts/*/ann/notes; grep late notes",
+            "rm notes; dfs conflicts take ../dfs-conflicts/*/ann/notes; grep late notes",
         ));
 
         let writer = save("kill -STOP $(< pid)");
