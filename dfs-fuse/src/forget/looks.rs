@@ -11,6 +11,7 @@
 //! A wait ends with the proof of a later request (see `threads`). Waits are short and bounded, so a
 //! busy reader cannot starve a writer.
 
+mod padding;
 mod shrinks;
 mod tails;
 

@@ -1,34 +1,27 @@
-//! Orders the sizes that the kernel gets against the padded last pages of a changing file.
-//!
-//! The kernel pads a short reply with zeros, which programs read once its size passes the reply's end. So a size
-//! waits until such pages are dropped, and a read that a larger size has overtaken starts again.
-//!
-//! The reading thread holds its page beyond an invalidation, and checks the size when it next runs
-//! (`filemap_read`). A size waits for that too.
+//! Records the short replies of a file, which the kernel has padded with zeros.
 
-use super::{RequestTracker, TrackedRequest, shrinks::LEARN_WAIT};
-use crate::forget::threads::{Proof, Receiver};
-use dfs_host::procfs;
-use dfs_proto::{extent::FileRange, id::InodeId};
+use super::shrinks::LEARN_WAIT;
+use crate::forget::threads::Receiver;
+use dfs_proto::extent::FileRange;
 use std::collections::HashMap;
 use tokio::time::Instant;
 
 /// A short reply.
 #[derive(Debug, Clone, Copy)]
-struct Tail {
-    end: u64,
-    read: u64,
-    reader: Receiver,
-    answered: Instant,
-    is_cached: bool,
+pub(super) struct Tail {
+    pub(super) end: u64,
+    pub(super) read: u64,
+    pub(super) reader: Receiver,
+    pub(super) answered: Instant,
+    pub(super) is_cached: bool,
 }
 
 /// The short replies of one file. Reads have their sequence numbers.
 #[derive(Debug, Default)]
 pub(super) struct Tails {
-    sent: Vec<Tail>,
+    pub(super) sent: Vec<Tail>,
     /// For each read in flight, the largest size since its attempt began.
-    sizes: HashMap<u64, u64>,
+    pub(super) sizes: HashMap<u64, u64>,
 }
 
 impl Tails {
@@ -51,100 +44,9 @@ impl Tails {
     }
 
     /// Makes reads in flight reach `size`. Returns the replies that end below it.
-    fn announce(&mut self, size: u64) -> Vec<Tail> {
+    pub(super) fn announce(&mut self, size: u64) -> Vec<Tail> {
         (self.sizes.values_mut()).for_each(|most| *most = size.max(*most));
         let short = self.sent.iter().filter(|tail| tail.end < size);
         short.copied().collect()
-    }
-}
-
-impl TrackedRequest {
-    /// Begins another attempt to fetch the bytes of this read.
-    pub(crate) fn restart(&self) {
-        self.looks
-            .with_tails(self.inode, |tails| tails.sizes.insert(self.number, 0));
-    }
-
-    /// Records a short reply, unless the kernel has got a size beyond its `end` during this attempt.
-    pub(crate) fn try_pad(&self, end: u64) -> bool {
-        self.looks.with_tails(self.inode, |tails| {
-            let is_within = tails.sizes.get(&self.number) <= Some(&end);
-            tails.sent.extend(is_within.then(|| Tail {
-                end,
-                read: self.number,
-                reader: self.receiver,
-                answered: Instant::now(),
-                is_cached: true,
-            }));
-            is_within
-        })
-    }
-}
-
-impl RequestTracker {
-    fn with_tails<T: Default>(&self, inode: InodeId, visit: impl FnOnce(&mut Tails) -> T) -> T {
-        let mut looks = self.table.lock();
-        let activity = looks.inodes.get_mut(&inode);
-        activity.map_or_else(T::default, |activity| visit(&mut activity.tails))
-    }
-
-    fn tails_below(&self, inode: InodeId, size: u64) -> impl Iterator<Item = Tail> {
-        self.with_tails(inode, |tails| tails.announce(size))
-            .into_iter()
-    }
-
-    /// The largest size up to `size` that exposes no padding.
-    pub(crate) fn safe_size(&self, inode: InodeId, size: u64) -> u64 {
-        let ends = self.tails_below(inode, size).map(|tail| tail.end);
-        ends.min().unwrap_or(size)
-    }
-
-    /// A range with all cached padding that `size` would expose.
-    pub(crate) fn padding(&self, inode: InodeId, size: u64) -> Option<FileRange> {
-        let cached = self.tails_below(inode, size).filter(|tail| tail.is_cached);
-        let ends: Vec<u64> = cached.map(|tail| tail.end).collect();
-        Some(FileRange {
-            start: *ends.iter().min()?,
-            end: ends.iter().max()? + 1,
-        })
-    }
-
-    /// Forgets the replies that end below `size`, once their readers have checked the old size.
-    pub(crate) async fn pass_tails(&self, inode: InodeId, size: u64) {
-        for tail in self.tails_below(inode, size) {
-            let has_checked = || {
-                self.threads.has(tail.reader, Proof::Applied)
-                    || tail.answered.elapsed() >= LEARN_WAIT
-                    || tail.reader.thread().and_then(procfs::state) != Some('R')
-            };
-            self.threads.until(has_checked).await;
-            self.with_tails(inode, |tails| {
-                tails.sent.retain(|other| other.read != tail.read)
-            });
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::forget::Asks;
-
-    #[tokio::test]
-    async fn no_size_passes_padding_in_either_order() {
-        let (looks, inode) = (RequestTracker::default(), InodeId(7));
-        let page = FileRange::of(0, 4096);
-        let read = looks.begin(inode, Asks::Pages(page));
-        assert_eq!(looks.safe_size(inode, 20), 20);
-        assert!(!read.try_pad(10), "the size came first");
-        read.restart();
-        assert!(read.try_pad(20));
-        assert_eq!(looks.safe_size(inode, 30), 20, "the page came first");
-        looks.discard_reads(inode, looks.last_read() - 1, page);
-        assert_eq!(looks.padding(inode, 30), Some(FileRange::of(20, 1)));
-        looks.discard_reads(inode, looks.last_read(), page);
-        assert_eq!(looks.padding(inode, 30), None);
-        looks.pass_tails(inode, 30).await;
-        assert_eq!(looks.safe_size(inode, 30), 30);
     }
 }
