@@ -45,7 +45,8 @@ const INDEX_FORMAT: u32 = 4;
 /// The member id of a file system's first master.
 pub const FOUNDER: u32 = 1;
 /// Files that an uninitialised folder may contain, besides drafts.
-const OTHERS: [&str; 7] = [
+const OTHERS: [&str; 8] = [
+    disk::PROBE,
     Remembered::FILE,
     "lock",
     "address",
