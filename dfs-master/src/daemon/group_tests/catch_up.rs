@@ -51,8 +51,8 @@ async fn m19_a_voter_that_is_behind_neither_counts_nor_takes_over() {
     members::hand_over(&leader, slow).await.unwrap();
 }
 
-/// Restarts the third master, and pauses the image that it then needs.
-async fn stall_an_image(masters: &mut [Master], leader: &Arc<Leader>) {
+/// Restarts the third master, which then needs an image and has no room for it.
+async fn await_an_image(masters: &mut [Master], leader: &Arc<Leader>) {
     let log = &leader.host.group;
     // Until its next report, a member's first image still retains the log for a minute.
     let joined = log.applied();
@@ -73,18 +73,30 @@ async fn stall_an_image(masters: &mut [Master], leader: &Arc<Leader>) {
     masters[2].disk.set_capacity(0);
     masters[2].start(&[]).await;
     until_alarm(leader, "too little for an image").await;
-    masters[2].disk.hold_syncs(true);
-    leave_free(&masters[2], 1 << 30);
-    until_alarm(leader, "has received").await;
+}
+
+/// Lets the image begin, but not end.
+fn stall_the_image(receiver: &Master) {
+    receiver.disk.hold_syncs(true);
+    leave_free(receiver, 1 << 30);
 }
 
 #[tokio::test]
 async fn m20_a_group_without_a_leader_names_the_image_that_it_awaits() {
     let (mut masters, leader) = group("awaited").await;
-    stall_an_image(&mut masters, &leader).await;
+    await_an_image(&mut masters, &leader).await;
     masters[1].cut_power().await;
+    masters[0].cut_power().await;
+    masters[0].start(&[]).await;
+    let (elected, third) = (&masters[0].services().member, &masters[2].services().member);
+    until("its first offer", || {
+        let why = elected.host.group.peers.behind(&third.state(), 0);
+        why.filter(|why| why.contains("too little for an image"))
+    })
+    .await;
+    stall_the_image(&masters[2]);
     until("the finding", || {
-        let mut all = leader.member.findings().into_iter();
+        let mut all = elected.findings().into_iter();
         all.find(|one| one.what.contains("of an image"))
     })
     .await;
@@ -95,7 +107,9 @@ async fn m20_a_group_without_a_leader_names_the_image_that_it_awaits() {
 async fn m20_the_log_outlasts_an_image_and_the_status_follows_it() {
     let (mut masters, leader) = group("m20").await;
     let log = &leader.host.group;
-    stall_an_image(&mut masters, &leader).await;
+    await_an_image(&mut masters, &leader).await;
+    stall_the_image(&masters[2]);
+    until_alarm(&leader, "has received").await;
     let later = change(&leader, 3).await;
     leader.checkpoint().await.unwrap();
     assert!(log.purged() < later);
