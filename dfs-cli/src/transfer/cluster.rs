@@ -66,6 +66,11 @@ impl Remote {
             .session
             .user
             .may(wanted, (attr.uid, attr.gid, attr.mode), &acl);
+        if !may && wanted & User::WRITE != 0 {
+            // As in the kernel, a read-only client gets that reason first.
+            let at = &self.session;
+            at.wait(at.dfs.check_writable(attr.inode))?;
+        }
         may.then_some(()).ok_or(Errno::EACCES.into())
     }
 
