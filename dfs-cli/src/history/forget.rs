@@ -87,17 +87,9 @@ pub(crate) async fn run(
     if is_limited && target.present.as_ref().is_some_and(is_foreign) {
         return Err(target.not_undone("it belongs to another user; ask that user, or use sudo"));
     }
-    let Erased {
-        forgotten,
-        changed,
-        spared,
-        has_offsite,
-    } = erase(&target, subject).await?;
-    let Forgotten {
-        files,
-        bytes,
-        foreign,
-    } = forgotten;
+    let erased = erase(&target, subject).await?;
+    let (spared, has_offsite) = (erased.spared, erased.has_offsite);
+    let Forgotten { files, foreign, .. } = erased.forgotten;
     if files + foreign + spared == 0 && target.present.is_none() && !is_repeat {
         let whose = if is_limited || may_be_squashed {
             " of yours"
@@ -108,28 +100,7 @@ pub(crate) async fn run(
             "no snapshot has a file{whose} there; `dfs history` lists removed names"
         )));
     }
-    let (path, files, bytes) = (&target.shown, count(files, "file"), show_bytes(bytes));
-    print(
-        out,
-        format!("{path}: forgot the past of {files}; up to {bytes} become free"),
-    )?;
-    if forgotten.bytes > 0 && has_stripes(&target).await {
-        print(
-            out,
-            "Cold data frees less: it is compressed, and a block shrinks only once a sixteenth of it is gone.",
-        )?;
-    }
-    if !changed.is_empty() {
-        let names =
-            Vec::from_iter(changed.iter().map(|name| printable(name.as_bytes()))).join(", ");
-        print(out, format!("this has changed the named snapshots {names}"))?;
-    }
-    if has_offsite {
-        print(
-            out,
-            "off-site backups still have it; `restic rewrite --forget --exclude /files/PATH` and `restic prune` erase it there",
-        )?;
-    }
+    report(&target, &erased, out).await?;
     match foreign {
         _ if spared > 0 && has_offsite => Err(target.not_undone(format!(
             "the past of {} stays, because a running backup or a named snapshot has it; repeat this with sudo when `dfs status` shows no running backup",
@@ -152,6 +123,38 @@ pub(crate) async fn run(
             count(foreign, "file")
         ))),
     }
+}
+
+/// Prints what is gone, and what else that affects.
+async fn report(target: &Target, erased: &Erased, out: &mut dyn Write) -> Result<(), Failure> {
+    let (forgotten, changed) = (&erased.forgotten, &erased.changed);
+    let (path, files, bytes) = (
+        &target.shown,
+        count(forgotten.files, "file"),
+        show_bytes(forgotten.bytes),
+    );
+    print(
+        out,
+        format!("{path}: forgot the past of {files}; up to {bytes} become free"),
+    )?;
+    if forgotten.bytes > 0 && has_stripes(target).await {
+        print(
+            out,
+            "Cold data frees less: it is compressed, and a block shrinks only once a sixteenth of it is gone.",
+        )?;
+    }
+    if !changed.is_empty() {
+        let names =
+            Vec::from_iter(changed.iter().map(|name| printable(name.as_bytes()))).join(", ");
+        print(out, format!("this has changed the named snapshots {names}"))?;
+    }
+    if erased.has_offsite {
+        print(
+            out,
+            "off-site backups still have it; `restic rewrite --forget --exclude /files/PATH` and `restic prune` erase it there",
+        )?;
+    }
+    Ok(())
 }
 
 /// Whether some data is known to be coded.

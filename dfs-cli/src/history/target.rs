@@ -99,17 +99,11 @@ impl Target {
             };
             let path = parent.as_os_str().as_bytes().to_vec();
             let name = name_of(&shown, name.as_bytes())?;
-            match if_there(
-                admin
-                    .find(
-                        &Place {
-                            path,
-                            ..place.clone()
-                        },
-                        true,
-                    )
-                    .await,
-            )? {
+            let above = Place {
+                path,
+                ..place.clone()
+            };
+            match if_there(admin.find(&above, true).await)? {
                 Some(found) => {
                     entry = Some(Subject {
                         directory: found.inode,
