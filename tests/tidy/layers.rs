@@ -87,6 +87,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "cold",
                     "log/record",
                     "activity",
+                    "wire/transport/address",
                 ],
             ),
             (
