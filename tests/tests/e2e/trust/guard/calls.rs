@@ -127,6 +127,7 @@ fn subject() -> Subject {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one row for each call")]
 pub(super) fn admin() -> Calls<AdminRequest> {
     let (inode, directory, minion) = (InodeId::ROOT, InodeId(99), MinionId(99));
     calls! { AdminRequest;

@@ -12,13 +12,13 @@ mod as_root {
 
     #[test]
     fn a_squashed_root_has_the_permissions_of_user_65534() {
-        let (_machines, [alpha, desk]) = Machines::named(["alpha", "desk"]);
+        let (_machines, [alpha, laptop]) = Machines::named(["alpha", "laptop"]);
         alpha.ok("dfs init --masters 1; umask 022; cd mnt/dfs; mkdir -m 700 ann; mkdir -m 777 ann/open; mkdir -m 1777 tmp
             echo text | tee ann/{gone,linked,open/file} tmp/{public,secret,listed}; ln ann/linked tmp
             chmod 666 ann/open/file; chmod 600 tmp/{secret,listed}; setfacl -m u:65534:r tmp/listed
             setfattr -n user.a -v b tmp/secret; chown -R 1000:1000 ann tmp/*; dfs snapshot create first; rm ann/gone");
-        desk.ok(&alpha.ok("dfs invite client"));
-        let run = |script: &str| desk.ok(&format!("{FUNCTIONS}{script}"));
+        laptop.ok(&alpha.ok("dfs invite client"));
+        let run = |script: &str| laptop.ok(&format!("{FUNCTIONS}{script}"));
         run(
             r#"install -D $DFS_BIN/dfs bin/dfs; echo new > new; cd mnt/dfs; file=ann/open/file
             for line in 'ls ann' 'ls ann/open' {cat,rm,touch,'truncate -s 0','dfs rm','dfs get','dfs put ../../new'}" $file" \
@@ -31,8 +31,8 @@ mod as_root {
             cat tmp/{linked,public,listed}; ann ln tmp/linked ann/again; cat tmp/linked
             mkdir tmp/own; dfs put ../../new tmp/own; chmod 600 tmp/own/new; mv tmp/own/new tmp; says new ls tmp
             fails 'not permitted' mv tmp/new tmp/public; rm tmp/new; dfs undo tmp/new; says 'keep their past' dfs forget tmp
-            cd ../..; dfs reload; fails denied cat mnt/dfs/$file
-            dfs umount mnt/dfs; export DFS_MASTER=$(dfs master list --json | grep -oE '[0-9.]{7,}:[0-9]+' | sed -n 1p)
+            cd ../..; dfs reload mnt/dfs; fails denied cat mnt/dfs/$file
+            export DFS_MASTER=$(dfs mounts | sed -n "s|^$PWD/mnt/dfs  from \([^,]*\),.*|\1|p"); dfs umount mnt/dfs
             for line in rm get 'put new'; do fails denied dfs $line /$file; done"#,
         );
 
@@ -40,10 +40,10 @@ mod as_root {
         run(
             "mkdir mnt/ann; dfs mount :/ann mnt/ann -o notify; ann ls mnt/ann; fails denied ls mnt/ann",
         );
-        let watcher = desk.start(&format!(
+        let watcher = laptop.start(&format!(
             "{FUNCTIONS}ann inotifywait -e modify mnt/ann/open; touch seen"
         ));
-        alpha.until("echo more >> mnt/dfs/ann/open/file; test -e ../desk/seen");
+        alpha.until("echo more >> mnt/dfs/ann/open/file; test -e ../laptop/seen");
         drop(watcher);
         run(
             "cd mnt/ann/open; mkdir $all/ann/above; mv $all/ann/{open,above}
@@ -69,7 +69,7 @@ mod as_root {
             dfs snapshot create first; ann cat team .snapshot/first/{team,ann/new}; ann dfs locate team
             for file in {.,.snapshot/first}/ann/new; do says user:2417:-w- getfacl -n $file; done
             ann rm ann/new; ann dfs undo ann; cmp ann/new team
-            for line in stat ls 'du --by owner'; do says '"uid": 1000' ann dfs $line ann --json; done
+            for line in stat ls 'du --by owner'; do ann dfs $line ann --json | grep -E '"uid": ?1000'; done
             cd $top; dfs reload mnt/own; sed -i s/2417/7/ own.toml; fails 'new mount' dfs reload mnt/own
             ann cat mnt/own/ann/new; dfs umount mnt/own"#;
         alpha.ok(&format!("{FUNCTIONS}{script}"));
