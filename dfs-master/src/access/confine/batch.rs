@@ -5,7 +5,13 @@
 
 use super::bounds::Bounds;
 use super::squash::Need;
-use dfs_meta::tables::{rows::OutboxRow, txn::Rows};
+use dfs_meta::{
+    quota::account,
+    tables::{
+        rows::{OutboxRow, QuotaRow},
+        txn::Rows,
+    },
+};
 use dfs_proto::{
     change::{Change, CommitBytes, Make, Ticket},
     error::FsError,
@@ -216,9 +222,14 @@ impl Check<'_> {
 
     /// The applier trusts a batch to respect quotas (W5). This check stops a client that does not.
     fn quotas(&self, factor: u64) -> Result<(), FsError> {
+        let tables = self.bounds.leader.reader.view_tables();
         for (quota, &(inodes, bytes)) in &self.growth {
-            let Some(quota) = quota else { continue };
-            for (directory, row) in self.bounds.leader.reader.quotas_of(*quota)? {
+            // An open file outlasts the directory of its quota. A broken chain must not stop writes.
+            for directory in account::chain(&tables, *quota).unwrap_or_default() {
+                let found = tables.row::<QuotaRow>(directory)?;
+                let Some(row) = found.filter(|row| !row.removed) else {
+                    continue;
+                };
                 let exceeded = |limit: Option<u64>, used: u64, more, excess: u64| {
                     limit.filter(|limit| {
                         more > 0 && used + more > limit.saturating_add(excess * factor)
