@@ -74,7 +74,7 @@ mod as_root {
             says "locked for reading on $host, by process $!" dfs why lab/db; [[ $out == *"open on $host"* && $out != *'nothing is'* ]]
             says 'locked by a program' as 12 dfs why lab/db; [[ $out != *'open on'* && $out != *'by process'* ]]
             fails 'may not read' as 12 dfs why lab/closed; [[ $out != *locked* ]]
-            flock -u 9; says 'nothing is blocked' dfs why lab/closed
+            flock -u 9; says /lab/closed dfs why lab/closed; [[ $out != *locked* ]]
             flock lab/db true & until says '1 request' dfs why lab/db; do kill -0 $!; done; flock -u 8; wait $!
             head -c 8192 /dev/zero >&7; sync lab/log; rm lab/log; sync lab
             says "8.00 KiB of the quota are in 1 removed file, open on $host" dfs why lab

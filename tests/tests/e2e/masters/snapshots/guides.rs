@@ -71,7 +71,9 @@ file = os.open(\"mnt/home/ann/notes\", os.O_WRONLY | os.O_APPEND); os.write(file
 os.mkdir(\"signs/open\"); open(\"signs/go\"); os.write(file, b\"late\\n\"); os.mkdir(\"signs/written\"); signal.pause()'"
             ));
             laptop.until("test -e signs/open");
-            laptop.ok(r"dfs mounts | sed -n 's|.*/home  from.* pid \([0-9]*\).*|\1|p' > pid");
+            laptop.ok(
+                r#"dfs mounts | sed -n "s|^$PWD/mnt/home  from.* pid \([0-9]*\).*|\1|p" > pid"#,
+            );
             laptop.ok(&format!("kill -STOP {minions}; : > signs/go"));
             laptop.until("test -e signs/written");
             laptop.ok(&format!("{change}; kill -CONT {minions}"));
