@@ -103,13 +103,23 @@ mod as_root {
                 dfs snapshot create
             done; says /image dfs snapshot space",
         );
-        // Another program takes all but 4 MiB, also after the master has purged its log.
-        let evicted = format!(
-            "says 'of /image, for space' dfs snapshot space && exit; cd {:?}
-            fallocate -l $(( $(stat -fc '%a * %S' .) - (4 << 20) )) $(mktemp -p .); false",
-            cluster.disks()[0].path()
-        );
-        wait::until(PATIENCE, "the eviction", || holds(&cluster, &evicted));
+        // Another program takes all but 4 MiB. The job goes on, because free pages of the tables are room too.
+        let disk = cluster.disks()[0].path().to_owned();
+        let mut round = 0;
+        while !holds(&cluster, "says 'of /image, for space' dfs snapshot space") {
+            round += 1;
+            assert!(round <= 140, "the job has written more than the whole disk");
+            let job = format!(
+                "dfs check --quick || true
+                fallocate -l $(( $(stat -fc '%a * %S' {disk:?}) - (4 << 20) )) {disk:?}/other.{round} || true
+                writer \"[os.setxattr('image', f'user.{{i}}', b'%3d' % {round} * 20000) for i in range(8)]\"
+                dfs snapshot create"
+            );
+            holds(&cluster, &job);
+        }
+        run(&cluster, &format!("rm {disk:?}/other.*"));
+        let has_room = || cluster.status().alarms.is_empty();
+        wait::until(PATIENCE, "no alarm remains", has_room);
         run(
             &cluster,
             "dfs undo thesis; seq 900 | cmp - thesis; dfs check",

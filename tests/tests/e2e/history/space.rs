@@ -57,15 +57,15 @@ mod as_root {
         );
         let has_alarm = |kind: &str| holds(&cluster, &format!("says {kind} dfs status --json"));
         let (mut copies, mut has_warned) = (0, false);
-        wait::until(PATIENCE, "the master is full", || {
+        while !has_alarm(kind::READ_ONLY) {
             copies += 1;
+            assert!(copies <= 160, "the copies of 1 MiB exceed the whole disk");
             has_warned |= has_alarm(kind::MASTER_FILLING);
             // The check writes a checkpoint, so the tables' file follows each clone.
             // A clone is refused shortly before the master is full.
             let copy = format!("dfs clone tree/0 tree/{copies} || cp -r tree/0 tree/{copies}");
             holds(&cluster, &format!("{copy}; dfs check --quick"));
-            has_alarm(kind::READ_ONLY)
-        });
+        }
         assert!(has_warned);
         run(&cluster, "rm -r tree; dfs forget tree");
         wait::until(PATIENCE, "no alarm remains", || {
