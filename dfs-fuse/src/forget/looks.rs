@@ -276,11 +276,12 @@ impl Activity {
     }
 
     /// Whether the record can be evicted.
-    fn is_evictable(&self, now: Instant) -> bool {
+    fn is_evictable(&self, threads: &Threads, now: Instant) -> bool {
         let sure = self.unsure.is_none_or(|until| now >= until);
         let begun = self.opening.is_none_or(|until| now >= until);
         let idle = self.under_way == 0 && self.fills.writes == 0;
-        sure && begun && idle && now >= self.answered.0 + AGAIN_WAIT
+        let is_held = || self.tails.sent.iter().any(|tail| tail.may_be_held(threads));
+        sure && begun && idle && now >= self.answered.0 + AGAIN_WAIT && !is_held()
     }
 
     /// Whether an invalidation that has been delayed for `waited` may proceed.
@@ -307,7 +308,7 @@ impl RequestTracker {
         activity.begin(asks, Instant::now());
         if let Asks::Pages(range) = asks {
             activity.fills.record(number, range);
-            activity.tails.begin(number, range);
+            activity.tails.begin(&self.threads, number, range);
         }
         let invalidations = activity.invalidations;
         drop(looks);
@@ -343,7 +344,7 @@ impl RequestTracker {
     pub(crate) fn discard_reads(&self, inode: InodeId, number: u64, range: FileRange) {
         if let Some(activity) = self.table.lock().inodes.get_mut(&inode) {
             activity.fills.discard(number, range);
-            activity.tails.discard(number, range);
+            activity.tails.discard(&self.threads, number, range);
         }
     }
 
@@ -406,7 +407,7 @@ impl RequestTracker {
         if looks.inodes.len() >= looks.evict_at && !looks.inodes.contains_key(&inode) {
             looks
                 .inodes
-                .retain(|_, activity| !activity.is_evictable(now));
+                .retain(|_, activity| !activity.is_evictable(&self.threads, now));
             looks.evict_at = INODES_MAX.max(looks.inodes.len() * 2);
             // A recreated record must not repeat an earlier count, which would hide invalidations.
             looks.dropped += 1 << 32;

@@ -3,6 +3,7 @@
 //! Threads may share a slot. That only loses a proof, and the caller then relies on a timer.
 
 use dfs_client::Program;
+use dfs_host::procfs;
 use std::{
     pin::pin,
     sync::atomic::{AtomicU64, Ordering},
@@ -88,6 +89,15 @@ impl Threads {
         })
     }
 
+    /// The processor time of a receiver, in ticks, while it is runnable and may not have applied its reply.
+    pub(super) fn pending_ticks(&self, receiver: Receiver) -> Option<u64> {
+        let thread = (receiver.thread()).filter(|_| !self.has(receiver, Proof::Applied))?;
+        let stat = procfs::read(format_args!("{thread}/task/{thread}"), "stat")?;
+        let field = |number| procfs::stat_field(&stat, number);
+        let ticks = |number| field(number)?.parse::<u64>().ok();
+        (field(3)? == "R").then_some(ticks(14)? + ticks(15)?)
+    }
+
     /// One receiver whose proof covers an `earlier` one too.
     pub(super) fn merge(&self, earlier: Receiver, later: Receiver, proof: Proof) -> Receiver {
         match earlier.thread == later.thread {
@@ -97,7 +107,7 @@ impl Threads {
         }
     }
 
-    /// Waits until `is_done`, which must hold after a bounded time.
+    /// Waits until `is_done`, which must hold after a bounded time or work.
     pub(super) async fn until(&self, mut is_done: impl FnMut() -> bool) {
         loop {
             let mut advanced = pin!(self.advanced.notified());

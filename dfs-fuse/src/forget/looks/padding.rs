@@ -4,17 +4,17 @@
 //! waits until such pages are dropped, and a read that a larger size has overtaken starts again.
 //!
 //! The reading thread holds its page beyond an invalidation, and checks the size when it next runs
-//! (`filemap_read`). A size waits for that too.
+//! (`filemap_read`). A size waits for that too, however long the thread waits for a processor.
 
 use super::{
     RequestTracker, TrackedRequest,
-    shrinks::LEARN_WAIT,
     tails::{Tail, Tails},
 };
-use crate::forget::threads::Proof;
-use dfs_host::procfs;
 use dfs_proto::{extent::FileRange, id::InodeId};
 use tokio::time::Instant;
+
+/// A thread whose count of ticks has risen by two has run for a whole tick, far beyond its check of the size.
+const CHECK_TICKS: u64 = 2;
 
 impl TrackedRequest {
     /// Begins another attempt to fetch the bytes of this read.
@@ -70,10 +70,10 @@ impl RequestTracker {
     /// Forgets the replies that end below `size`, once their readers have checked the old size.
     pub(crate) async fn pass_tails(&self, inode: InodeId, size: u64) {
         for tail in self.tails_below(inode, size) {
+            let mut first = None;
             let has_checked = || {
-                self.threads.has(tail.reader, Proof::Applied)
-                    || tail.answered.elapsed() >= LEARN_WAIT
-                    || tail.reader.thread().and_then(procfs::state) != Some('R')
+                let ticks = self.threads.pending_ticks(tail.reader);
+                ticks.is_none_or(|ticks| ticks >= *first.get_or_insert(ticks) + CHECK_TICKS)
             };
             self.threads.until(has_checked).await;
             self.with_tails(inode, |tails| {
@@ -103,6 +103,25 @@ mod tests {
         looks.discard_reads(inode, looks.last_read(), page);
         assert_eq!(looks.padding(inode, 30), None);
         looks.pass_tails(inode, 30).await;
+        assert_eq!(looks.safe_size(inode, 30), 30);
+    }
+
+    /// The test's own thread is the reader. It is runnable, and its clock runs far ahead of its processor time.
+    #[tokio::test(start_paused = true)]
+    async fn a_size_waits_for_the_work_of_a_reader_and_not_for_a_time() {
+        let (looks, inode) = (RequestTracker::default(), InodeId(7));
+        let page = FileRange::of(0, 4096);
+        let mut read = looks.begin(inode, Asks::Pages(page));
+        let own = nix::unistd::gettid().as_raw().unsigned_abs();
+        read.receiver = looks.threads.receiver(own);
+        assert!(read.try_pad(20));
+        tokio::time::advance(std::time::Duration::from_secs(60)).await;
+        looks.discard_reads(inode, looks.last_read(), page);
+        assert_eq!(looks.safe_size(inode, 30), 20);
+        let ticks = || looks.threads.pending_ticks(read.receiver).expect("runs");
+        let before = ticks();
+        looks.pass_tails(inode, 30).await;
+        assert!(ticks() >= before + CHECK_TICKS);
         assert_eq!(looks.safe_size(inode, 30), 30);
     }
 }

@@ -11,7 +11,7 @@ use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
 /// The longest delay. A reader may never need the missing page, or give no proof.
-pub(super) const LEARN_WAIT: Duration = Duration::from_millis(250);
+const LEARN_WAIT: Duration = Duration::from_millis(250);
 
 /// The threads whose reads have met a stale size.
 #[derive(Debug, Default)]

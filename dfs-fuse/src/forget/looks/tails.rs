@@ -1,10 +1,12 @@
 //! Records the short replies of a file, which the kernel has padded with zeros.
 
-use super::shrinks::LEARN_WAIT;
-use crate::forget::threads::Receiver;
+use crate::forget::threads::{Receiver, Threads};
 use dfs_proto::extent::FileRange;
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
+
+/// The age at which a reply is worth a query of its reader's state.
+const YOUNG: Duration = Duration::from_millis(250);
 
 /// A short reply.
 #[derive(Debug, Clone, Copy)]
@@ -14,6 +16,13 @@ pub(super) struct Tail {
     pub(super) reader: Receiver,
     pub(super) answered: Instant,
     pub(super) is_cached: bool,
+}
+
+impl Tail {
+    /// Whether the reader may still hold the page.
+    pub(super) fn may_be_held(&self, threads: &Threads) -> bool {
+        self.answered.elapsed() < YOUNG || threads.pending_ticks(self.reader).is_some()
+    }
 }
 
 /// The short replies of one file. Reads have their sequence numbers.
@@ -26,8 +35,8 @@ pub(super) struct Tails {
 
 impl Tails {
     /// Records a read. The kernel has no valid page in its range.
-    pub(super) fn begin(&mut self, read: u64, range: FileRange) {
-        self.discard(read, range);
+    pub(super) fn begin(&mut self, threads: &Threads, read: u64, range: FileRange) {
+        self.discard(threads, read, range);
         self.sizes.insert(read, 0);
     }
 
@@ -36,10 +45,10 @@ impl Tails {
     }
 
     /// Notes that the kernel has dropped the pages in `range` of all reads up to `read`.
-    pub(super) fn discard(&mut self, read: u64, range: FileRange) {
+    pub(super) fn discard(&mut self, threads: &Threads, read: u64, range: FileRange) {
         self.sent.retain_mut(|tail| {
             tail.is_cached &= tail.read > read || !(range.start..range.end).contains(&tail.end);
-            tail.is_cached || tail.answered.elapsed() < LEARN_WAIT
+            tail.is_cached || tail.may_be_held(threads)
         });
     }
 
