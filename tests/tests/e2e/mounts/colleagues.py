@@ -119,6 +119,8 @@ def pause() -> None:
         if is_set("burst"):
             if SIDE == "laptop":
                 return
+        elif PROGRAM == "git" and is_set("office-git-loses" if SIDE == "laptop" else "laptop-git-loses"):
+            continue
         elif time.monotonic() > end and not (SIDE == "laptop" and is_set("away")):
             return
 

@@ -62,8 +62,13 @@ impl Programs {
         for ((name, mut program), before) in
             std::mem::take(&mut self.running).into_iter().zip(before)
         {
-            let moved = wait::poll(wait::PATIENCE, || {
-                (!program.runs() || read(&name) != before).then_some(())
+            let mut has_moved = || (!program.runs() || read(&name) != before).then_some(());
+            // Git's locks are not fair. On a busy machine, one side can lose each race for the branch.
+            let moved = wait::poll(wait::PATIENCE / 3, &mut has_moved).or_else(|| {
+                self.set(&format!("{name}-loses"));
+                let moved = wait::poll(wait::PATIENCE * 2 / 3, has_moved);
+                self.clear(&format!("{name}-loses"));
+                moved
             });
             assert!(
                 program.runs(),
