@@ -491,8 +491,12 @@ async fn return_space(core: Arc<Core>) {
 }
 
 async fn close(core: Arc<Core>, table: Arc<Table>) {
-    let mut renewed = core.now();
+    let (mut renewed, mut pruned) = (core.now(), core.now());
     loop {
+        if core.now() > pruned + dfs_proto::timing::LEASE_USED_FOR {
+            pruned = core.now();
+            (core.attrs).drop_expired(pruned, |inode| table.get(inode).is_some());
+        }
         // Also wake periodically to expire retained files.
         let _ = timeout(
             scan_interval(table.has_acquired()),

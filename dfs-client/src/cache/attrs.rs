@@ -7,7 +7,7 @@
 //! The predicted result of a deferred change outranks all replies until its batch is applied.
 
 use super::{
-    accesses::Accesses, evicted::Evicted, recalls::Recalls, reused::ReusedIds,
+    accesses::Accesses, evicted::Evicted, names::Names, recalls::Recalls, reused::ReusedIds,
     shared_memory::SharedMemory,
 };
 use crate::{
@@ -15,16 +15,16 @@ use crate::{
     link::{Lease, MasterClock, Source},
 };
 use dfs_proto::{
-    attr::Attr, id::InodeId, name::Name, session::Recall, time::Timestamp, timing::LEASE_USED_FOR,
+    attr::{Attr, FileKind},
+    id::InodeId,
+    name::Name,
+    session::Recall,
+    time::Timestamp,
+    timing::LEASE_USED_FOR,
 };
 use lru::LruCache;
 use parking_lot::Mutex;
-use std::{
-    collections::{BTreeMap, HashMap},
-    num::NonZeroUsize,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashMap, num::NonZeroUsize, sync::Arc, time::Duration};
 
 /// Sized for the tree of a large project, because an eviction also invalidates the kernel's entry.
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(262_144).expect("not zero");
@@ -87,7 +87,7 @@ pub(crate) struct Attrs {
     pub(crate) shared_memory: SharedMemory,
     pub(crate) reused: ReusedIds,
     inodes: Mutex<LruCache<InodeId, Known>>,
-    names: Mutex<LruCache<(InodeId, Name), Named>>,
+    names: Mutex<Names<Named>>,
     /// Locked after `names`.
     evicted: Mutex<Evicted>,
 }
@@ -110,7 +110,7 @@ impl Attrs {
             reused: ReusedIds::default(),
             shared_memory: SharedMemory::new(),
             inodes: Mutex::new(LruCache::new(INODES_MAX)),
-            names: Mutex::new(LruCache::new(NAMES_MAX)),
+            names: Mutex::new(Names::new(NAMES_MAX)),
             evicted: Mutex::default(),
         }
     }
@@ -191,19 +191,14 @@ impl Attrs {
         self.inodes.lock().iter().map(|(inode, _)| *inode).collect()
     }
 
-    /// Calls `visit` for each name that the cache holder may have.
-    fn each_name(&self, mut visit: impl FnMut(InodeId, &Name)) {
+    /// Returns each name that the cache holder may have, grouped by directory.
+    pub(crate) fn names(&self) -> Vec<(InodeId, Vec<Name>)> {
         let (names, evicted) = (self.names.lock(), self.evicted.lock());
         let cached = names.iter().map(|((parent, name), _)| (*parent, name));
-        for (parent, name) in cached.chain(evicted.iter()) {
-            visit(parent, name);
-        }
-    }
-
-    /// Returns all cached names, grouped by directory.
-    pub(crate) fn names(&self) -> Vec<(InodeId, Vec<Name>)> {
         let mut by_directory: HashMap<InodeId, Vec<Name>> = HashMap::new();
-        self.each_name(|parent, name| by_directory.entry(parent).or_default().push(name.clone()));
+        for (parent, name) in cached.chain(evicted.iter()) {
+            by_directory.entry(parent).or_default().push(name.clone());
+        }
         by_directory.into_iter().collect()
     }
 
@@ -215,18 +210,35 @@ impl Attrs {
         places.collect()
     }
 
-    /// Adds the cached names to each recall of a whole directory, in one pass.
+    /// Adds the cached names to each recall of a whole directory.
     pub(crate) fn add_names(&self, recalls: &mut [Recall]) {
-        let whole = recalls.iter_mut().filter(|recall| recall.whole);
-        let mut whole: BTreeMap<_, _> = whole
-            .map(|recall| (recall.inode, &mut recall.names))
-            .collect();
-        if !whole.is_empty() {
-            self.each_name(|parent, name| {
-                if let Some(names) = whole.get_mut(&parent) {
-                    names.push(name.clone());
-                }
-            });
+        for recall in recalls.iter_mut().filter(|recall| recall.whole) {
+            let (names, evicted) = (self.names.lock(), self.evicted.lock());
+            let evicted = evicted.iter().filter(|(parent, _)| *parent == recall.inode);
+            let all = names.of(recall.inode).chain(evicted.map(|(_, name)| name));
+            recall.names.extend(all.cloned());
+        }
+    }
+
+    /// Drops the names that have long expired, here and so in the cache holder. Those of directories
+    /// and of held files stay, because late changes need their paths.
+    pub(crate) fn drop_expired(&self, now: Duration, is_held: impl Fn(InodeId) -> bool) {
+        let is_old = |named: &Named| named.deferred == 0 && now > named.at + 2 * LEASE_USED_FOR;
+        let mut old = {
+            let names = self.names.lock();
+            let old = names.iter().filter(|(_, named)| is_old(named));
+            Vec::from_iter(old.map(|(place, named)| (place.clone(), named.inode)))
+        };
+        let is_file = |inode| {
+            self.old_attr(inode)
+                .is_some_and(|attr| attr.kind != FileKind::Directory)
+        };
+        old.retain(|(_, inode)| inode.is_none_or(|inode| is_file(inode) && !is_held(inode)));
+        for (place, _) in old {
+            let mut names = self.names.lock();
+            if names.peek(&place).is_some_and(is_old) {
+                names.remove(&place);
+            }
         }
     }
 
@@ -453,9 +465,8 @@ impl Attrs {
             stamp: source.stamp.filter(keeps),
             at: now,
         };
-        let gone = names.push(key, named);
-        let gone = gone.filter(|((directory, gone), _)| (*directory, gone) != (parent, name));
-        let due = gone.map(|((directory, gone), _)| self.evicted.lock().add(directory, gone));
+        let gone = names.put(key, named);
+        let due = gone.map(|(directory, gone)| self.evicted.lock().add(directory, gone));
         drop(names);
         for (directory, gone) in due.into_iter().flatten() {
             self.cache_holder.forget_names(directory, gone);

@@ -157,3 +157,33 @@ fn a_prediction_outranks_replies_until_its_batch_is_applied() {
     cache.learn(&attr(2, 3), source(&lease, 10), SECOND);
     assert_eq!(size(), Some(3), "a lost change is no longer predicted");
 }
+
+#[test]
+fn old_names_are_dropped_unless_a_late_change_may_need_them() {
+    let (lease, attrs) = leased();
+    let name = |inode: u64| Name::new(inode.to_string().as_bytes()).unwrap();
+    for (id, kind, at) in [
+        (1, FileKind::File, 0),
+        (2, FileKind::File, 0),
+        (3, FileKind::Directory, 0),
+        (4, FileKind::File, 500),
+    ] {
+        let (inode, source, at) = (InodeId(100 + id), source(&lease, 1), SECOND * at);
+        attrs.learn(
+            &Attr {
+                inode,
+                kind,
+                ..attr(1, 0)
+            },
+            source,
+            at,
+        );
+        attrs.learn_name(DIR, &name(id), Some(inode), source, at);
+    }
+    attrs.learn_name(DIR, &name(5), None, source(&lease, 1), Duration::ZERO);
+    attrs.drop_expired(SECOND * 600, |inode| inode == InodeId(102));
+    let mut recalls = [recall(DIR, Vec::new(), true)];
+    attrs.add_names(&mut recalls);
+    recalls[0].names.sort();
+    assert_eq!(recalls[0].names, [2, 3, 4].map(name));
+}

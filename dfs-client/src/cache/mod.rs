@@ -7,6 +7,7 @@ mod disk;
 mod evicted;
 mod layout;
 mod listings;
+mod names;
 mod negative_cache;
 mod recalls;
 mod reused;
