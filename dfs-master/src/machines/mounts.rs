@@ -67,9 +67,20 @@ pub(crate) async fn record(
     let host = row.ok_or(FsError::SessionEnded(session))?.host;
     let (all, key) = (leader.upkeep().mounts, (host, health.point.clone()));
     let known = all.get(&key);
-    let neighbours = all.keys().filter(|(host, _)| *host == key.0).count();
-    if known.is_none() && (all.len() >= RECORDS_MAX.0 || neighbours >= RECORDS_MAX.1) {
-        return Ok(());
+    let is_crowded = all.keys().filter(|(host, _)| *host == key.0).count() >= RECORDS_MAX.1;
+    if known.is_none() && (all.len() >= RECORDS_MAX.0 || is_crowded) {
+        // The absent mount with the oldest session makes room; one that is missed goes last.
+        let unserved = leader.unserved.lock().clone();
+        let absent = all.iter().filter(|((host, _), record)| {
+            (!is_crowded || *host == key.0) && state(leader, record.session) == MountState::Absent
+        });
+        let oldest =
+            absent.min_by_key(|(key, record)| (unserved.contains_key(key), record.session));
+        let Some((oldest, _)) = oldest else {
+            return Ok(());
+        };
+        leader.stale_mounts.lock().remove(oldest);
+        (leader.change_machines(MachinesChange::Mount(oldest.clone(), None))).await?;
     }
     match health.ending.take_if(|ending| *ending == Ending::Stale) {
         Some(_) => leader.stale_mounts.lock().insert(key.clone(), session),
