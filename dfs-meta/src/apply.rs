@@ -12,7 +12,9 @@ pub use crate::tables::{
 };
 use crate::{
     blocks::{collect_garbage, fragmentation, replicas, seal, space},
-    command::{Act, Command, CompactionStep, Level, Measured, Outcome, Position, UseId},
+    command::{
+        Act, Command, CompactionStep, Level, MarkChange, Measured, Outcome, Position, UseId,
+    },
     fsck::fix,
     history::{self, turns},
     identity,
@@ -314,6 +316,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         Act::EndSession { session } => lapse::fence(txn, now, *session).map(|()| Outcome::Done),
         Act::Late(session, change) => late::apply(txn, now, *session, change),
         Act::Dormant(id, is) => session::set_dormant(txn, *id, *is).map(|()| Outcome::Done),
+        Act::Silent(id, hours) => session::note_silence(txn, *id, *hours).map(|()| Outcome::Done),
         Act::ShortenLeases(id) => session::shorten_leases(txn, *id).map(|()| Outcome::Done),
         Act::RegisterMinion(registration) => register(txn, registration),
         Act::OwnSession(id, owner) => session::own(txn, *id, *owner).map(|()| Outcome::Done),
@@ -345,6 +348,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             session,
             step,
         } => compaction(txn, now, (*session, *block), step),
+        Act::Marks(change) => marks(txn, now, change),
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
         Act::Machines(change) => machines::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Cold(change) => cold::apply(txn, now, change).map(|()| Outcome::Done),
@@ -370,9 +374,18 @@ fn raise_level(txn: &mut Txn<'_>, level: Level) -> Result<Outcome, FsError> {
     if !level::has(txn, Level::FULL_SQUASH)? {
         identity::retain_rights(txn)?;
     }
+    if level >= Level::GATHERING && !level::has(txn, Level::GATHERING)? {
+        fragmentation::begin_search(txn)?;
+    }
     let before = txn.row::<Level>(())?.unwrap_or(level);
     txn.put((), &before.max(level));
     bound(txn)
+}
+
+fn marks(txn: &mut Txn<'_>, now: Timestamp, change: &MarkChange) -> Result<Outcome, FsError> {
+    let rest = fragmentation::change_marks(txn, now, change)?;
+    let unfinished = |rest| Outcome::Unfinished(Box::new(Act::Marks(rest)));
+    Ok(rest.map_or(Outcome::Done, unfinished))
 }
 
 fn seal_measured(

@@ -5,7 +5,11 @@
 //! variant index.
 
 pub use crate::{
-    blocks::{fragmentation::Move, news::ReplicaNews, seal::Measured},
+    blocks::{
+        fragmentation::{MarkChange, Move, Visit},
+        news::ReplicaNews,
+        seal::Measured,
+    },
     cold::ColdChange,
     fsck::Fix,
     history::{HistoryChange, turns::JobStep},
@@ -255,6 +259,10 @@ pub enum Act {
     Level(Level),
     /// Changes a directory's part in default quotas. Needs format level 11. Returns `Done`.
     QuotaRule(InodeId, QuotaRuleChange),
+    /// Changes the marks of scattered stretches. Needs format level 12. Returns `Done`.
+    Marks(MarkChange),
+    /// Records a dormant session's hours of silence. Needs format level 12. Returns `Done`.
+    Silent(SessionId, u32),
 }
 
 /// A step on the way of late changes.
@@ -431,6 +439,8 @@ impl Command {
             | Act::Punch { .. }
             | Act::Punched(_)
             | Act::Overtaken(..)
+            | Act::Marks(_)
+            | Act::Silent(..)
             | Act::Compaction { .. } => false,
         }
     }

@@ -4,12 +4,14 @@
 
 pub use crate::tables::rows::{
     BlockRow, BlockState, KeyNumberRow, MinionRow, QuotaRow, RecoveredRow as Recovered,
-    ReplicaHealth, ReservedInodesRow, SessionRow, TotalsRow as Totals, Wants,
+    ReplicaHealth, ReservedInodesRow, ScatteredRow, SessionRow, Stretch, TotalsRow as Totals,
+    Wants,
 };
 pub use crate::{
     blocks::{
         collect_garbage::is_due,
-        fragmentation::{Cut, Holes, moves},
+        fragmentation::{Holes, RANGES_MAX, Runs, Taken, moves, search, splits_clones},
+        marks,
     },
     history::index,
     tables::txn::{Image, Stored},
@@ -291,9 +293,15 @@ impl Reader {
         Ok(fragmentation::alive(&self.tables.view(), block)?)
     }
 
-    /// The file range that holds most of a block's extents, if that range is heavily fragmented.
-    pub fn cut(&self, block: BlockId) -> Result<Option<Cut>, FsError> {
-        Ok(fragmentation::cut(&self.tables.view(), block)?)
+    /// A page of marked stretches.
+    pub fn scattered(
+        &self,
+        Stretch { inode, offset }: Stretch,
+        limit: usize,
+    ) -> Result<Vec<(Stretch, ScatteredRow)>, FsError> {
+        let range = KeyRange::after(all::scattered(), Key::Scattered(inode, offset));
+        let pick = |key: Key<'_>, row| (marks::stretch_of(key), row);
+        Ok(self.tables.view().page(range, limit, pick)?)
     }
 
     /// Whether a sealed block has enough scattered dead bytes to justify compaction.
@@ -336,18 +344,18 @@ impl Reader {
             })?)
     }
 
-    /// A page of blocks that may have dead bytes: since when, and whether a punch is decided.
+    /// A page of blocks that may have dead bytes.
     pub fn fragmented(
         &self,
         after: BlockId,
         limit: usize,
-    ) -> Result<Vec<(BlockId, Timestamp, bool)>, FsError> {
+    ) -> Result<Vec<(BlockId, FragmentedRow)>, FsError> {
         let range = KeyRange::after(all::fragmented(), Key::Fragmented(after));
         Ok(self
             .tables
             .view()
             .page(range, limit, |key, row: FragmentedRow| match key {
-                Key::Fragmented(block) => (block, row.since, row.decided),
+                Key::Fragmented(block) => (block, row),
                 _ => unreachable!("the range is of fragmented blocks"),
             })?)
     }

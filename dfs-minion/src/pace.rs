@@ -17,6 +17,9 @@ const SAMPLE_BYTES_MIN: usize = 256 << 10;
 /// Slower transfers halve the estimate of the link's speed once in this time.
 const ESTIMATE_TERM: Duration = Duration::from_secs(5);
 
+/// The longest rest. One stalled step must not stop the work for minutes.
+pub(crate) const REST_MAX: Duration = Duration::from_secs(5);
+
 /// The transfers in flight take about this long, so that none times out on a slow link.
 const FLIGHT_SECONDS: u64 = 4;
 const FLIGHT_BYTES_MIN: u64 = 2 << 20;
@@ -90,6 +93,18 @@ impl Pace {
         is_recent(&self.request)
     }
 
+    /// Whether programs use this minion or one of its sources.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.is_busy() || is_recent(&self.busy_source)
+    }
+
+    /// Leaves programs three quarters of the time, after a step on disks whose lanes are out of reach.
+    pub(crate) async fn rest(&self, took: Duration) {
+        if self.is_shared() {
+            sleep_until(Instant::now() + REST_MAX.min(took * 3)).await;
+        }
+    }
+
     /// Waits until `bytes` of work fit the administrator's limit.
     pub(crate) async fn turn(&self, bytes: usize) {
         if let Some(rate) = self.rate {
@@ -100,7 +115,7 @@ impl Pace {
     /// Waits until a transfer of `bytes` fits the share of the link.
     pub(crate) async fn share_link(&self, bytes: usize) {
         let link = *self.link.lock();
-        if let Some((rate, _)) = link.filter(|_| self.is_busy() || is_recent(&self.busy_source)) {
+        if let Some((rate, _)) = link.filter(|_| self.is_shared()) {
             self.shared.wait(bytes, rate / 2).await;
         }
     }

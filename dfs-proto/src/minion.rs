@@ -271,7 +271,7 @@ pub enum Task {
     Compaction {
         /// The session that owns the new block.
         session: SessionId,
-        /// The ranges to copy, from sealed blocks on this minion.
+        /// The ranges to copy, from sealed blocks. A minion before revision 14 fails if it lacks one.
         sources: Vec<BlockRange>,
         /// The rest of the chain in write order, with addresses.
         chain: Vec<(MinionId, Vec<String>)>,
@@ -290,6 +290,17 @@ pub enum Task {
     },
     /// Report the manifest of a shard that the master does not know.
     Describe,
+}
+
+/// The minions from which a compaction reads a block.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BlockSources {
+    /// The block.
+    pub block: BlockId,
+    /// The minions and their addresses, in order of preference.
+    pub minions: Vec<(MinionId, Vec<String>)>,
+    /// The authorization to read from them.
+    pub capability: Capability,
 }
 
 /// The source of a stripe.

@@ -6,11 +6,11 @@ use super::{stalls::Awake, state::Leader};
 use crate::{
     members::CHECKPOINT_INTERVAL,
     repair::{
-        Fragmentation, Sealing, advance_compactions, advance_copies,
+        Fragmentation, Gathering, Sealing, advance_compactions, advance_copies,
         cold::{Choice, advance_conversions},
         collect_garbage, survey,
     },
-    sessions::{Untracked, expire, sweep_leases},
+    sessions::{Silences, Untracked, expire, sweep_leases},
     snapshots::{Evictor, Schedule},
     space::{count, review_grants, watch_disk},
     trust::renewal,
@@ -31,9 +31,11 @@ pub struct Ticks {
     checkpointed: Duration,
     /// Whether unknown blocks are currently spared.
     spares: bool,
+    silences: Silences,
     untracked: Untracked,
     sealing: Sealing,
     fragmentation: Fragmentation,
+    gathering: Gathering,
     choice: Choice,
     schedule: Schedule,
     eviction: Evictor,
@@ -138,7 +140,8 @@ impl Ticks {
         note("standby selection", standby.choose(is_disk_full, now));
         repair.review_spared(&mut self.spares);
         let is_short = space.grants.lock().is_short(now);
-        note("session expiry", expire(sessions, is_short, now).await);
+        let expired = expire(sessions, &mut self.silences, is_short, now).await;
+        note("session expiry", expired);
         let untracked = self.untracked.end(sessions, now).await;
         note("orphaned session cleanup", untracked);
         trust
@@ -169,6 +172,8 @@ impl Ticks {
         note("garbage collection", collect_garbage(repair).await);
         note("compaction", advance_compactions(repair).await);
         note("fragmentation scan", self.fragmentation.step(repair).await);
+        let is_low = snapshots.is_master_low().unwrap_or(true);
+        note("gathering", self.gathering.step(repair, is_low).await);
         note("block survey", survey(repair).await);
         note("re-replication", advance_copies(repair).await);
     }

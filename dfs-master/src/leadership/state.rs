@@ -100,6 +100,7 @@ impl Leadership {
             | Act::CollectGarbage { .. }
             | Act::Punch { .. }
             | Act::Compaction { .. }
+            | Act::Marks(_)
             | Act::History(_) => paged::rehearsed(&self.reader, self.proposer.now(), act).await?,
             act => act,
         };

@@ -8,23 +8,20 @@ use super::{
 use crate::minions::{Member, Wish, choose};
 use crate::paged;
 use dfs_meta::{
-    cold::form,
-    command::{Act, CompactionStep, Outcome, UseId},
-    reader::{BlockRow, Wants, moves},
+    cold::{Form, form},
+    command::{Act, CompactionStep, MarkChange, Outcome, UseId, Visit},
+    reader::{BlockRow, RANGES_MAX, ReplicaHealth, Wants, moves},
 };
 use dfs_proto::{
-    block::Copies,
+    block::{Capability, Copies},
     error::FsError,
     extent::BLOCK_BYTES_MAX,
     id::{BlockId, InodeId, MinionId, SessionId},
-    minion::{BlockRange, Task},
+    minion::{BlockRange, BlockSources, Task},
     session::{Event, Recall},
     timing::BLOCK_COPY_AWAITED,
 };
-use std::collections::{BTreeMap, btree_map::Entry};
 
-/// Maximum ranges in one compaction; a heartbeat reply holds four times as many.
-const RANGES_MAX: usize = 32_768;
 /// Ranges swapped in one command.
 const MOVES_AT_ONCE: usize = 512;
 
@@ -37,6 +34,19 @@ pub(super) enum Begun {
     NotNow,
 }
 
+/// The content and the needs of a new block.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) sources: Vec<BlockRange>,
+    /// The fewest replicas.
+    pub(super) copies: usize,
+    pub(super) wants: Wants,
+    /// The minions that must get no replica.
+    pub(super) avoid: Vec<MinionId>,
+    /// See [`Compaction::visits`].
+    pub(super) visits: Vec<(Visit, bool)>,
+}
+
 /// Starts compacting a fragmented block if one of its minions is idle.
 pub(super) async fn begin(
     repair: &Repair,
@@ -44,9 +54,6 @@ pub(super) async fn begin(
     row: &BlockRow,
 ) -> Result<Begun, FsError> {
     let now = repair.now();
-    if repair.jobs.lock().is_compaction_source(source) {
-        return Ok(Begun::Soon);
-    }
     if !repair.jobs.lock().may_compact(source, now) {
         return Ok(Begun::NotNow);
     }
@@ -55,71 +62,59 @@ pub(super) async fn begin(
         Err(begun) => return Ok(begun),
     };
     let sources = paged::query(&repair.reader, move |reader| reader.alive(source)).await?;
-    let has =
-        form(&repair.reader.view_tables(), source)?.map_or(0, |form| form.copies(|_, _| true));
-    // A wide stripe survives one loss more than the copies that its files want.
-    let wanted = row
-        .wants
-        .copies(repair.minions.copies(None).wanted as usize, usize::MAX);
-    let copies = (
-        if row.stripe().is_some() {
-            has.min(wanted)
-        } else {
-            has
-        },
-        row.wants,
-    );
-    copy(repair, by, copies, (source, None), sources).await
+    let form = form(&repair.reader.view_tables(), source)?;
+    let plan = Plan {
+        copies: form.map_or(0, |form| copies(repair, &form)),
+        wants: row.wants,
+        sources,
+        ..Plan::default()
+    };
+    copy(repair, by, plan).await
 }
 
-/// Starts defragmenting the file range that holds most of a block's extents. The range must be
-/// heavily fragmented, and an idle minion must hold most of it.
-pub(super) async fn defragment(
+/// The copies that the bytes of a block must keep.
+pub(super) fn copies(repair: &Repair, form: &Form) -> usize {
+    let has = form.copies(|_, _| true);
+    let usual = repair.minions.copies(None).wanted as usize;
+    match form.stripe {
+        // A wide stripe survives one loss more than the copies that its files want.
+        Some(_) => has.min(form.row.wants.copies(usual, usize::MAX)),
+        None => has,
+    }
+}
+
+/// The other minions that serve a block, if the compaction of `minion` reads it (T4).
+pub(crate) fn block_sources(
     repair: &Repair,
-    source: BlockId,
-    row: &BlockRow,
-) -> Result<Begun, FsError> {
-    let now = repair.now();
-    if !repair.jobs.lock().may_compact(source, now) {
-        return Ok(Begun::NotNow);
-    }
-    let Some(cut) = paged::query(&repair.reader, move |reader| reader.cut(source)).await? else {
-        return Ok(Begun::NotNow);
+    minion: MinionId,
+    block: BlockId,
+) -> Result<Option<BlockSources>, FsError> {
+    let is_ordered = repair.jobs.lock().reads(minion, block);
+    let Some(form) = form(&repair.reader.view_tables(), block)?.filter(|_| is_ordered) else {
+        return Ok(None);
     };
-    if !repair.jobs.lock().may_defragment(cut.inode, now) {
-        return Ok(Begun::NotNow);
-    }
-    let by = match free(repair, source, row) {
-        Ok(by) => by,
-        Err(begun) => return Ok(begun),
+    let mut holders = form.holders();
+    holders.retain(|holder| *holder != minion);
+    let first = usize::try_from(block.0 % holders.len().max(1) as u64).unwrap_or(0);
+    holders.rotate_left(first);
+    holders.sort_by_cached_key(|holder| !repair.can_read(block, *holder));
+    Ok((!holders.is_empty()).then(|| BlockSources {
+        block,
+        minions: with_addresses(repair, holders),
+        // Like all capabilities, this one is signed as the reply leaves.
+        capability: Capability::default(),
+    }))
+}
+
+fn with_addresses(repair: &Repair, minions: Vec<MinionId>) -> Vec<(MinionId, Vec<String>)> {
+    let roster = repair.minions.roster.lock();
+    let addresses = |minion| {
+        roster
+            .get(minion)
+            .map(|one| one.registration.addresses.clone())
     };
-    repair
-        .preload(cut.extents.iter().map(|extent| extent.block).collect())
-        .await;
-    let mut rows = BTreeMap::new();
-    for extent in &cut.extents {
-        if let Entry::Vacant(entry) = rows.entry(extent.block) {
-            entry.insert(repair.reader.block(extent.block)?);
-        }
-    }
-    let may = |block: BlockId| {
-        let row = rows.get(&block).and_then(Option::as_ref);
-        row.is_some_and(|row| {
-            row.is_settled()
-                && row.counting().any(|(of, _)| *of == by)
-                && !repair.jobs.lock().is_compaction_source(block)
-                && !repair.replicas.is_damaged(block, by)
-        })
-    };
-    let Some(sources) = cut.sources(may) else {
-        return Ok(Begun::NotNow);
-    };
-    let copied = |range: &BlockRange| rows.get(&range.block).and_then(Option::as_ref);
-    let copied = || sources.iter().filter_map(copied);
-    let has = copied().map(|row| row.counting().count()).max();
-    let wants = copied().fold(Wants::default(), |wants, row| wants.and(row.wants));
-    let copies = (has.unwrap_or(0), wants);
-    copy(repair, by, copies, (source, Some(cut.inode)), sources).await
+    let pair = |minion| (minion, addresses(minion).unwrap_or_default());
+    minions.into_iter().map(pair).collect()
 }
 
 /// Chooses a minion that holds the block and is not already compacting.
@@ -152,62 +147,39 @@ fn free(repair: &Repair, source: BlockId, row: &BlockRow) -> Result<MinionId, Be
 }
 
 /// Allocates the new block and orders a minion to copy.
-async fn copy(
-    repair: &Repair,
-    by: MinionId,
-    copies: (usize, Wants),
-    (source, file): (BlockId, Option<InodeId>),
-    mut sources: Vec<BlockRange>,
-) -> Result<Begun, FsError> {
+pub(super) async fn copy(repair: &Repair, by: MinionId, mut plan: Plan) -> Result<Begun, FsError> {
     let now = repair.now();
     // An order must fit in a heartbeat reply. A later compaction moves the rest.
-    sources.truncate(RANGES_MAX);
+    plan.sources.truncate(RANGES_MAX);
     let block = repair.ids.block();
-    let Some(replicas) = place(repair, block, by, copies) else {
+    let (Some(replicas), Some(first)) = (place(repair, block, by, &plan), plan.sources.first())
+    else {
         return Ok(Begun::NotNow);
     };
-    if sources.is_empty() {
-        return Ok(Begun::NotNow);
-    }
-    let session = repair.ids.session();
+    let (session, source, stretches) = (repair.ids.session(), first.block, plan.visits.len());
     let compaction = Compaction {
         session,
         by,
         source,
-        file,
-        sources: sources.iter().map(|range| range.block).collect(),
-        moves: moves(&sources),
+        visits: plan.visits,
+        sources: plan.sources.iter().map(|range| range.block).collect(),
+        moves: moves(&plan.sources),
         stage: Stage::Copying,
         since: now,
     };
     // Register before allocating, so that the block never appears to have lost its writer.
     repair.jobs.lock().begin_compaction(block, compaction);
-    let begun = step(
-        repair,
-        block,
-        session,
-        CompactionStep::Begin(replicas.clone(), copies.1),
-    )
-    .await;
-    if let Err(error) = begun {
+    let begin = CompactionStep::Begin(replicas.clone(), plan.wants);
+    if let Err(error) = step(repair, block, session, begin).await {
         repair.jobs.lock().abandon_compaction(block, now);
         return Err(error);
     }
-    tracing::debug!(%source, %block, %by, ?file, "compaction started");
-    let chain = {
-        let roster = repair.minions.roster.lock();
-        let others = replicas.iter().filter(|minion| **minion != by);
-        let addresses = |minion: &MinionId| {
-            let member = roster.get(*minion);
-            member.map_or_else(Vec::new, |m| m.registration.addresses.clone())
-        };
-        others.map(|minion| (*minion, addresses(minion))).collect()
-    };
+    tracing::debug!(%source, %block, %by, stretches, "compaction started");
     repair.settled().await?;
     let task = Task::Compaction {
         session,
-        sources,
-        chain,
+        sources: plan.sources,
+        chain: with_addresses(repair, replicas[1..].to_vec()),
     };
     repair.jobs.lock().orders.issue(by, block, task);
     Ok(Begun::Soon)
@@ -215,12 +187,8 @@ async fn copy(
 
 /// Chooses the new block's chain, headed by the copying minion. It aims for the wanted copies, and
 /// never has fewer than the old block.
-fn place(
-    repair: &Repair,
-    block: BlockId,
-    by: MinionId,
-    (copies, wants): (usize, Wants),
-) -> Option<Vec<MinionId>> {
+fn place(repair: &Repair, block: BlockId, by: MinionId, plan: &Plan) -> Option<Vec<MinionId>> {
+    let Plan { copies, wants, .. } = *plan;
     let usual = repair.minions.copies(None);
     let stay = repair.minions.roster.lock().staying();
     let wanted = wants.copies(usize::try_from(usual.wanted).unwrap_or(usize::MAX), stay);
@@ -235,7 +203,8 @@ fn place(
         room: u64::from(BLOCK_BYTES_MAX),
         turn: block.0,
     };
-    let candidates = repair.minions.roster.lock().candidates();
+    let mut candidates = repair.minions.roster.lock().candidates();
+    candidates.retain(|one| !plan.avoid.contains(&one.minion));
     let chosen = choose(&candidates, &wish).ok()?;
     (chosen.first() == Some(&by) && chosen.len() >= copies).then_some(chosen)
 }
@@ -246,8 +215,10 @@ pub(crate) async fn advance_compactions(repair: &Repair) -> Result<(), FsError> 
     for (block, by, stage, since) in stages {
         let now = repair.now();
         let late = now.saturating_sub(since) > BLOCK_COPY_AWAITED;
+        let is_alive = |minion| repair.minions.roster.lock().is_alive(minion);
         match stage {
-            Stage::Copying if !late && repair.minions.roster.lock().is_alive(by) => {}
+            // The minion ends its order when a disk or a peer falls silent.
+            Stage::Copying if is_alive(by) && repair.jobs.lock().is_ordered(block) => {}
             Stage::Copied(length) => {
                 let right = repair.jobs.lock().compaction(block).map(|one| {
                     let right = one.length() == length;
@@ -267,9 +238,8 @@ pub(crate) async fn advance_compactions(repair: &Repair) -> Result<(), FsError> 
                     Some(row) if row.is_settled() && is_whole(&row) => {
                         swap_in(repair, block).await?;
                     }
-                    Some(_) => {}
-                    // The new block was unreferenced for too long and has been collected.
-                    None => repair.jobs.lock().abandon_compaction(block, now),
+                    Some(row) if row.whole() + waiting(&row, is_alive) == row.replicas.len() => {}
+                    Some(_) | None => repair.jobs.lock().abandon_compaction(block, now),
                 }
             }
             Stage::Copying | Stage::Sealing | Stage::Failed => {
@@ -280,12 +250,21 @@ pub(crate) async fn advance_compactions(repair: &Repair) -> Result<(), FsError> 
     Ok(())
 }
 
+/// The replicas that may yet be sealed.
+fn waiting(row: &BlockRow, is_alive: impl Fn(MinionId) -> bool) -> usize {
+    let all = row.replicas.iter();
+    all.filter(|(minion, health)| *health == ReplicaHealth::Writing && is_alive(*minion))
+        .count()
+}
+
 /// Points files at the new block and notifies their lease holders. Does not wait: the old block
 /// outlives every cached layout.
 async fn swap_in(repair: &Repair, block: BlockId) -> Result<(), FsError> {
-    let Some(compaction) = repair.jobs.lock().end_compaction(block, repair.now()) else {
+    let Some(mut compaction) = repair.jobs.lock().end_compaction(block) else {
         return Ok(());
     };
+    // Each command then reads the references of few blocks.
+    compaction.moves.sort_unstable_by_key(|moved| moved.from);
     let (mut files, is_bounded) = (0, repair.bound_commands().await?);
     for moves in compaction.moves.chunks(MOVES_AT_ONCE) {
         let mut swap = Some(match is_bounded {
@@ -298,6 +277,11 @@ async fn swap_in(repair: &Repair, block: BlockId) -> Result<(), FsError> {
             recall(repair, changed);
             swap = next.map(|from| CompactionStep::SwapFrom(moves.to_vec(), Some(from)));
         }
+    }
+    let ended = compaction.visits.iter().filter(|(_, is_whole)| *is_whole);
+    let visits = Vec::from_iter(ended.map(|(visit, _)| *visit));
+    if !visits.is_empty() {
+        repair.act(Act::Marks(MarkChange::Visited(visits))).await?;
     }
     let source = compaction.source;
     tracing::debug!(%source, %block, files, "compaction finished");

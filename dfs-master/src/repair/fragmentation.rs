@@ -10,7 +10,10 @@ use super::{
 use crate::paged;
 use dfs_meta::{
     command::Act,
-    reader::{BlockRow, is_due},
+    reader::{
+        BlockRow, is_due,
+        marks::{DAY, has_passed},
+    },
 };
 use dfs_proto::{
     error::FsError,
@@ -40,7 +43,14 @@ impl Fragmentation {
         let after = self.after.take().unwrap_or(BlockId(0));
         let page =
             paged::query(&repair.reader, move |reader| reader.fragmented(after, PAGE)).await?;
-        let due = page.iter().filter(|(_, since, _)| is_due(*since, moments));
+        let is_short = repair.space.grants.lock().is_short(repair.now());
+        let due = page.iter().filter(|(block, mark)| {
+            let is_worthwhile =
+                mark.lost.is_none() || is_short || has_passed(mark.since, DAY, moments.1);
+            // A punch could take bytes that have died since a compaction began.
+            let is_read = || !mark.decided && repair.jobs.lock().is_compaction_source(*block);
+            is_due(mark.since, moments) && is_worthwhile && !is_read()
+        });
         let due: Vec<_> = due.take(EXAMINED_MAX).collect();
         // The next tick resumes after the last block examined.
         self.after = match due.len() == EXAMINED_MAX {
@@ -51,7 +61,8 @@ impl Fragmentation {
             .preload(due.iter().map(|(block, ..)| *block).collect())
             .await;
         let (mut judged, mut decided) = (Vec::new(), Vec::new());
-        for (block, _, is_decided) in due {
+        for (block, mark) in due {
+            let is_decided = mark.decided;
             let row = repair.reader.block(*block)?;
             let Some(row) = row.filter(BlockRow::is_settled) else {
                 continue;
@@ -76,18 +87,14 @@ impl Fragmentation {
     }
 }
 
-/// Tries to compact the block or defragment its file. Returns whether that is running or pending.
+/// Tries to compact the block. Returns whether that is running or pending.
 async fn is_compacted(repair: &Repair, block: BlockId, row: &BlockRow) -> Result<bool, FsError> {
     let own = row.clone();
     let is_wasteful = paged::query(&repair.reader, move |reader| {
         reader.is_wasteful(block, &own)
     });
-    let begun = match is_wasteful.await? {
-        true => compaction::begin(repair, block, row).await?,
-        false if row.stripe().is_some() => return Ok(false),
-        false => compaction::defragment(repair, block, row).await?,
-    };
-    Ok(begun == compaction::Begun::Soon)
+    Ok(is_wasteful.await?
+        && compaction::begin(repair, block, row).await? == compaction::Begun::Soon)
 }
 
 /// Orders the decided punches, and logs those that all minions have completed.

@@ -39,9 +39,16 @@ pub(super) fn grace_ago(repair: &Repair) -> Option<(Timestamp, Timestamp)> {
 
 /// Runs one tick's share of the collection.
 pub(crate) async fn collect_garbage(repair: &Repair) -> Result<(), FsError> {
-    let Some((before, now)) = grace_ago(repair) else {
+    let Some((mut before, now)) = grace_ago(repair) else {
         return drop_decided(repair).await;
     };
+    // A compaction's block is unused until its swap, however long its disks take for the seal.
+    if let Some(since) = repair.jobs.lock().sealing_since() {
+        let age = repair.now().saturating_sub(since) + GARBAGE_GRACE_SHORT;
+        before = before.min(Timestamp::from_nanos(
+            now.as_nanos() - age.as_nanos().cast_signed(),
+        ));
+    }
     let has_work =
         move |reader: &Reader| Ok(has_due(reader, (before, now))? || reader.has_garbage_rows()?);
     for _ in 0..STEPS_MAX {
@@ -109,7 +116,7 @@ async fn drop_decided(repair: &Repair) -> Result<(), FsError> {
             let Some(row) = row.filter(|row| row.state == BlockState::Collecting) else {
                 continue;
             };
-            if repair.reader.is_used(*block)? {
+            if repair.reader.is_used(*block)? || repair.jobs.lock().is_compaction_source(*block) {
                 continue;
             }
             let roster = repair.minions.roster.lock();

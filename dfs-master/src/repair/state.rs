@@ -144,6 +144,12 @@ impl Repair {
             })
     }
 
+    /// Whether a minion is alive, and its copy or shard has no known damage.
+    pub(super) fn can_read(&self, file: BlockId, minion: MinionId) -> bool {
+        let is_alive = self.minions.roster.lock().is_alive(minion);
+        is_alive && !self.replicas.is_damaged(file, minion)
+    }
+
     /// Whether another live minion has reported to this master and holds a whole replica with no
     /// known damage.
     pub fn is_whole_beside(&self, block: BlockId, row: &BlockRow, minion: MinionId) -> bool {

@@ -5,7 +5,7 @@ use crate::{
     leader::Leader,
     leadership::unexpected,
     minions::{Admission, Rejection, limits},
-    repair::{advance_copies, cold},
+    repair::{advance_copies, block_sources, cold},
     standby::{Proof, stream},
 };
 use dfs_meta::command::{Act, Outcome, ReplicaNews};
@@ -16,8 +16,8 @@ use dfs_proto::{
     id::{BlockId, MinionId},
     log::{StandbyReply, StandbyRequest},
     minion::{
-        Description, Finished, Heartbeat, HeartbeatAnswer, Observation, Order, Registered,
-        Registration, Report,
+        BlockSources, Description, Finished, Heartbeat, HeartbeatAnswer, Observation, Order,
+        Registered, Registration, Report,
     },
     service::Control,
 };
@@ -307,6 +307,16 @@ impl Control for ControlService {
     ) -> Result<Option<StripePlan>, FsError> {
         self.leader.repair.preload(vec![subject]).await;
         cold::requests::plan(&self.leader.repair, minion, subject)
+    }
+
+    async fn block_sources(
+        self,
+        _: Context,
+        minion: MinionId,
+        block: BlockId,
+    ) -> Result<Option<BlockSources>, FsError> {
+        self.leader.repair.preload(vec![block]).await;
+        block_sources(&self.leader.repair, minion, block)
     }
 
     async fn stripe_news(

@@ -5,19 +5,50 @@
 
 use super::state::Sessions;
 use crate::paged;
-use dfs_meta::{command::Act, tables::rows::SessionRow};
+use dfs_meta::{
+    command::Act,
+    tables::{
+        level::{self, Level},
+        rows::SessionRow,
+    },
+};
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// The silence after which a dormant session ends. A new leader counts from its own start.
-const DORMANT_MAX: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_secs(3600);
+/// The silence after which a dormant session ends. Only the time under a leader counts.
+const DORMANT_MAX: Duration = HOUR.saturating_mul(24);
+
+/// The hours of each dormant session under earlier leaders.
+#[derive(Debug, Default)]
+pub(crate) struct Silences(BTreeMap<SessionId, u32>);
+
+impl Silences {
+    /// A dormant session's silence under all leaders. Logs each full hour for the next one.
+    async fn total(
+        &mut self,
+        sessions: &Sessions,
+        (session, row): (SessionId, &SessionRow),
+        now: Duration,
+    ) -> Result<Duration, FsError> {
+        let logged = row.silent_hours.unwrap_or(0);
+        let own = sessions.table.lock().silence(session, now);
+        let total = HOUR * *self.0.entry(session).or_insert(logged) + own.unwrap_or_default();
+        let hours = u32::try_from(total.as_secs() / HOUR.as_secs()).unwrap_or(u32::MAX);
+        if hours > logged && level::has(&sessions.reader.view_tables(), Level::SILENCE)? {
+            sessions.act(Act::Silent(session, hours)).await?;
+        }
+        Ok(total)
+    }
+}
 
 /// Reviews all sessions. `is_short` says that writers wait for space.
 pub(crate) async fn expire(
     sessions: &Sessions,
+    silences: &mut Silences,
     is_short: bool,
     now: Duration,
 ) -> Result<(), FsError> {
@@ -40,13 +71,18 @@ pub(crate) async fn expire(
         tracing::info!(%session, "session did not renew: dormant");
     }
     let dormant = table.lock().dormant(now);
+    silences.0.retain(|session, _| dormant.contains(session));
     if dormant.is_empty() {
         return Ok(());
     }
     let rows = sessions.reader.sessions(SessionId(0), usize::MAX)?;
     for (session, row) in rows.iter().filter(|(id, _)| dormant.contains(id)) {
-        let silence = table.lock().silence(*session, now);
-        let why = if silence > Some(DORMANT_MAX) {
+        let silence = silences.total(sessions, (*session, row), now).await?;
+        // The session may have resumed meanwhile.
+        if !table.lock().is_dormant(*session, now) {
+            continue;
+        }
+        let why = if silence > DORMANT_MAX {
             "was silent for a day"
         } else if rows
             .iter()

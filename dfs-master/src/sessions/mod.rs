@@ -23,7 +23,7 @@ mod trees;
 pub(crate) mod watchers;
 mod write_leases;
 
-pub(crate) use expiry::{Untracked, expire, sweep_leases};
+pub(crate) use expiry::{Silences, Untracked, expire, sweep_leases};
 pub(crate) use footprint::{Footprint, OnFullDisk, Target, footprint};
 pub use leases::ReadLease;
 pub(crate) use locks::Unlocking;

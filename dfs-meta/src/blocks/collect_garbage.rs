@@ -7,12 +7,14 @@
 use crate::{
     blocks::{
         extents::{self, Map},
-        shards, space,
+        fragmentation::policy::is_worth_punch,
+        marks, shards, space,
     },
     policy, quota,
     tables::{
         damage::Damage,
         key::{Key, KeyRange, all},
+        level::{self, Level},
         rows::{
             BlockRow, BlockState, Body, DeclinedRow, ExtentRow, FragmentedRow, HolesRow, InlineRow,
             InodeRow, TrimRow, UncountedRow, UnusedRow, WritingRow, XattrRow,
@@ -40,30 +42,47 @@ pub fn is_due(since: Timestamp, (before, now): (Timestamp, Timestamp)) -> bool {
 
 /// Classifies `blocks` that lost a reference or were just sealed. A sealed block is marked as
 /// unused if no extent references it, and as fragmented otherwise.
-pub fn note_unused(
+pub fn note_unused(txn: &mut Txn<'_>, now: Timestamp, blocks: Vec<BlockId>) -> Result<(), Damage> {
+    note_lost(
+        txn,
+        now,
+        blocks.into_iter().map(|one| (one, u32::MAX)).collect(),
+    )
+}
+
+/// Like [`note_unused`], with the length of each lost reference. An examination reads all references
+/// of a block, so the mark postpones it until their sum could justify a punch.
+pub fn note_lost(
     txn: &mut Txn<'_>,
     now: Timestamp,
-    mut blocks: Vec<BlockId>,
+    mut losses: Vec<(BlockId, u32)>,
 ) -> Result<(), Damage> {
-    blocks.sort_unstable();
-    blocks.dedup();
-    for block in blocks {
-        let sealed = txn
-            .row::<BlockRow>(block)?
-            .is_some_and(|row| row.sealed().is_some());
-        if sealed && !space::is_used(txn, block)? {
+    losses.sort_unstable();
+    for of_block in losses.chunk_by(|one, next| one.0 == next.0) {
+        let block = of_block[0].0;
+        let Some(length) = txn.row::<BlockRow>(block)?.and_then(|row| row.sealed()) else {
+            continue;
+        };
+        if !space::is_used(txn, block)? {
             let row = UnusedRow {
                 since: now,
                 collecting: false,
             };
             txn.put(block, &row);
-        } else if sealed && !txn.has::<FragmentedRow>(block)? {
-            let row = FragmentedRow {
-                since: now,
-                decided: false,
-            };
-            txn.put(block, &row);
+            continue;
         }
+        let (since, before) = match txn.row::<FragmentedRow>(block)? {
+            Some(FragmentedRow { lost: None, .. }) => continue,
+            Some(FragmentedRow { since, lost, .. }) => (since, lost),
+            None => (now, None),
+        };
+        let lengths = of_block.iter().map(|(_, len)| *len).chain(before);
+        let lost = lengths.fold(0, u32::saturating_add);
+        let mut row = FragmentedRow::prompt(now);
+        if !is_worth_punch(length, lost) && level::has(txn, Level::GATHERING)? {
+            (row.since, row.lost) = (since, Some(lost));
+        }
+        txn.put(block, &row);
     }
     Ok(())
 }
@@ -114,6 +133,7 @@ pub fn drop_inode(
         totals.stored = totals.stored.saturating_sub(stored);
     })?;
     quota::count::forget(txn, inode, row.quota)?;
+    marks::forget(txn, inode, &row)?;
     if row.is_directory() {
         quota::count::forget_quota(txn, inode)?;
         policy::set::forget(txn, inode)?;

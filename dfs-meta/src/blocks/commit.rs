@@ -51,13 +51,13 @@ pub fn note_synced(
     Ok(())
 }
 
-/// Commits new bytes of one file. `gone` collects the blocks that lost a reference.
+/// Commits new bytes of one file. `gone` collects the block and length of each lost reference.
 pub fn file(
     txn: &mut Txn<'_>,
     now: Timestamp,
     session: SessionId,
     commit: &FileCommit,
-    gone: &mut Vec<BlockId>,
+    gone: &mut Vec<(BlockId, u32)>,
     growth: Growth,
 ) -> Result<Attr, FsError> {
     let inode = commit.inode;
@@ -137,7 +137,7 @@ pub fn commit(
         .iter()
         .map(|commit| file(txn, now, session, commit, &mut gone, growth))
         .collect::<Result<Vec<Attr>, FsError>>()?;
-    collect_garbage::note_unused(txn, now, gone)?;
+    collect_garbage::note_lost(txn, now, gone)?;
     Ok(attrs)
 }
 
@@ -292,15 +292,15 @@ fn own_blocks(
     Ok(blocks)
 }
 
-/// Inserts `extents` into a file's map; later ones overwrite earlier ones. Returns the blocks that
-/// lost a reference.
+/// Inserts `extents` into a file's map; later ones overwrite earlier ones. Returns the block and
+/// length of each lost reference.
 fn point(
     txn: &mut Txn<'_>,
     session: SessionId,
     inode: InodeId,
     row: &mut InodeRow,
     extents: &[Extent],
-) -> Result<Vec<BlockId>, FsError> {
+) -> Result<Vec<(BlockId, u32)>, FsError> {
     let blocks = own_blocks(txn, session, extents)?;
     let unsynced: Vec<Extent> = extents
         .iter()
@@ -336,7 +336,7 @@ fn point(
     row.body = Body::Extents;
     let waiting = extents::unsynced(txn, &row.unsynced)?;
     row.unsynced = ends_of(&unsynced, &waiting);
-    Ok(extents::blocks_of(&removed))
+    Ok(removed.iter().map(|one| (one.block, one.len)).collect())
 }
 
 /// Whether putting `unsynced` into the map would replace bytes that are synced (D3).

@@ -10,7 +10,7 @@ use crate::{
     blocks::{
         extents::{self, AT_ONCE_MAX, Map},
         truncate,
-        uses::{USES_MAX, Use, page, replace_old, uses},
+        uses::{USES_MAX, Use, page, replace_old, uses, whole},
     },
     tables::{
         rows::{BlockRow, Body, InodeRow, UseId},
@@ -48,7 +48,7 @@ pub fn step(
     length: u32,
 ) -> Result<Option<UseId>, FsError> {
     let is_lost = |one: &&Use| one.extent.block_end() > length;
-    let found = page(txn, block, from, USES_MAX)?;
+    let found = page(txn, whole(block), from, USES_MAX)?;
     let (first, end) = (
         found.iter().find(is_lost).map(Use::id),
         found.get(USES_MAX - 1).map(Use::id),
@@ -90,7 +90,7 @@ pub fn step(
         }
     }
     // The versions just saved, and the parts that a truncation has moved to a new generation.
-    let again = page(txn, block, first, USES_MAX)?;
+    let again = page(txn, whole(block), first, USES_MAX)?;
     for one in again.iter().filter(is_lost) {
         if txn.is_spent()? || one.until.is_none() && txn.changed() > 0 {
             return Ok(first);

@@ -3,7 +3,7 @@
 //! The inode row counts the extents and their bytes. The caller writes that row back.
 
 use crate::{
-    blocks::space,
+    blocks::{marks, space},
     quota::{self, account::Growth},
     tables::{
         damage::Damage,
@@ -236,6 +236,9 @@ pub fn insert(
     }
     write(txn, map, &whole);
     row.extents += 1;
+    if whole == extent {
+        marks::note(txn, (inode, row), &extent)?;
+    }
     Ok(())
 }
 

@@ -10,6 +10,7 @@ pub mod cut;
 pub mod extents;
 pub mod fragmentation;
 pub mod inline;
+pub mod marks;
 pub mod news;
 pub mod range;
 pub mod replicas;

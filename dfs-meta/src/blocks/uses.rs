@@ -14,11 +14,15 @@ use crate::{
 use dfs_proto::{
     extent::Extent,
     id::{BlockId, InodeId},
+    minion::BlockRange,
 };
 use std::ops::ControlFlow;
 
 /// The most references that the search for a left neighbour passes. A block has few large files.
 const HOPS_MAX: usize = 8;
+
+/// The successive references with other offsets that end the search for an extent's start.
+const STRANGERS_MAX: usize = 8;
 
 /// The references to one block that a command reads. Only clones and tiny writes give a block more.
 pub const USES_MAX: usize = 65_536;
@@ -89,16 +93,69 @@ pub fn uses(read: &impl Rows, block: BlockId) -> Result<Vec<Use>, Damage> {
     read.page(all::uses(block).prefix(), usize::MAX, Use::of)
 }
 
-/// At most `limit` references to a block, from its first one or from `from` on.
+/// The first possible key of a reference that begins at this byte.
+fn first_at(block: BlockId, block_offset: u32) -> Key<'static> {
+    Key::Use {
+        block,
+        block_offset,
+        inode: InodeId(0),
+        generation: 0,
+        file_offset: 0,
+        until: None,
+    }
+}
+
+/// The range in which all references to a block begin.
+pub fn whole(block: BlockId) -> BlockRange {
+    let (start, end) = (0, u32::MAX);
+    BlockRange { block, start, end }
+}
+
+/// At most `limit` references that begin in a range, from its first one or from `from` on.
 pub fn page(
     read: &impl Rows,
-    block: BlockId,
+    BlockRange { block, start, end }: BlockRange,
     from: Option<UseId>,
     limit: usize,
 ) -> Result<Vec<Use>, Damage> {
-    let all = all::uses(block);
-    let range = from.map_or(all.prefix(), |from| KeyRange::from(all, UseRow::key(from)));
-    read.page(range, limit, Use::of)
+    let from = from.filter(|from| from.block == block && from.block_offset >= start);
+    let first = from.map_or(first_at(block, start), UseRow::key);
+    let range = KeyRange::between(first, first_at(block, end));
+    read.page(range, if range.is_empty() { 0 } else { limit }, Use::of)
+}
+
+/// An offset from `floor` on, before which no reference to a range begins. The search reads at most
+/// `left` references, and returns the floor if they do not suffice.
+///
+/// An extent's bytes are in file order, and so are all references between its start and the range.
+/// The search thus ends at a series of references with other offsets. Only clones to other offsets
+/// can hide an extent from it, which then stays in its block.
+pub fn reach(
+    read: &impl Rows,
+    range: BlockRange,
+    floor: u32,
+    left: &mut usize,
+) -> Result<u32, Damage> {
+    let (mut shifts, mut strangers, mut start) = (Vec::new(), 0, range.start);
+    let (first, last) = (floor.min(start), start.saturating_add(1));
+    let before = KeyRange::between(first_at(range.block, first), first_at(range.block, last));
+    read.each(before, Direction::Down, |key, row| {
+        let extent = Use::of(key, row).extent;
+        let shift = extent.file_offset.wrapping_sub(extent.block_offset.into());
+        let is_kin = shifts.contains(&shift);
+        if extent.block_end() > range.start {
+            shifts.extend((!is_kin && shifts.len() < STRANGERS_MAX).then_some(shift));
+            (start, strangers) = (extent.block_offset, 0);
+        } else {
+            strangers = if is_kin { 0 } else { strangers + 1 };
+        }
+        *left = left.saturating_sub(1);
+        match strangers == STRANGERS_MAX || *left == 0 {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    })?;
+    Ok(if *left == 0 { first } else { start })
 }
 
 /// The end of the referenced bytes, and whether that is exact. It is a lower bound if the block has
@@ -175,8 +232,7 @@ pub fn replace_present(
     let right = right.filter(|right| copy.continues_with(right));
     for neighbour in left.into_iter().chain(right) {
         let other = txn.since::<ExtentRow>(map.at(neighbour.file_offset))?;
-        let between = since.min(other)..since.max(other);
-        if history.is_some_and(|history| history.newest_in(between).is_none()) {
+        if history.is_some_and(|history| are_contemporaries(history, since, other)) {
             erase(txn, map, row, &neighbour);
             let first = std::cmp::min_by_key(neighbour, copy, |one| one.file_offset);
             let len = neighbour.len + copy.len;
@@ -187,17 +243,40 @@ pub fn replace_present(
     Ok(())
 }
 
+/// Joins those of these successive present extents that are contiguous, and that the same snapshots
+/// contain. The caller writes the inode's row.
+pub fn join(
+    txn: &mut Txn<'_>,
+    history: &HistoryRow,
+    (map, row): (Map, &mut InodeRow),
+    extents: &[Extent],
+) -> Result<(), Damage> {
+    let stamped = |one: &Extent| Ok((*one, txn.since::<ExtentRow>(map.at(one.file_offset))?));
+    let all = extents.iter().map(stamped);
+    let all = all.collect::<Result<Vec<_>, Damage>>()?;
+    let groups = all.chunk_by(|(one, since), (next, other)| {
+        one.continues_with(next) && are_contemporaries(history, *since, *other)
+    });
+    for group in groups.filter(|group| group.len() > 1) {
+        let (mut len, mut since) = (0, 0);
+        for (extent, own) in group {
+            erase(txn, map, row, extent);
+            (len, since) = (len + extent.len, since.max(*own));
+        }
+        write(txn, map, row, &Extent { len, ..group[0].0 }, since);
+    }
+    Ok(())
+}
+
+/// Whether the same snapshots contain two rows with these stamps.
+fn are_contemporaries(history: &HistoryRow, one: u32, other: u32) -> bool {
+    history.newest_in(one.min(other)..one.max(other)).is_none()
+}
+
 /// The last extent before `copy`. If that is the result of many joins, a search of the file would
 /// pass all their erased rows. This first hops along the references to the copy's block instead.
 fn left_of(txn: &Txn<'_>, map: Map, copy: &Extent) -> Result<Option<Extent>, Damage> {
-    let key = |block_offset| Key::Use {
-        block: copy.block,
-        block_offset,
-        inode: InodeId(0),
-        generation: 0,
-        file_offset: 0,
-        until: None,
-    };
+    let key = |block_offset| first_at(copy.block, block_offset);
     let mut at = 0;
     for _ in 0..HOPS_MAX {
         if at >= copy.block_offset {

@@ -165,13 +165,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     ("block 5 is marked fragmented but is Open", Fixed, |txn| {
-        txn.put(
-            BLOCK,
-            &FragmentedRow {
-                since: Timestamp::EPOCH,
-                decided: false,
-            },
-        );
+        txn.put(BLOCK, &FragmentedRow::prompt(Timestamp::EPOCH));
     }),
     ("block 5 was punched 0 times", Reported, |txn| {
         txn.put(
@@ -497,9 +491,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         "block 9 is marked fragmented but does not exist",
         Fixed,
         |txn| {
-            let since = Timestamp::EPOCH;
-            let decided = false;
-            txn.put(BlockId(9), &FragmentedRow { since, decided });
+            txn.put(BlockId(9), &FragmentedRow::prompt(Timestamp::EPOCH));
         },
     ),
     ("block 6 has a wrong unused marker", Fixed, |txn| {

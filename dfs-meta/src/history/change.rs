@@ -9,7 +9,7 @@ use super::{
     trash,
 };
 use crate::{
-    blocks::collect_garbage::note_unused,
+    blocks::collect_garbage::note_lost,
     tables::{
         key::Key,
         rows::{EndingRow, EraRow, HistoryRow, Job, UndoRow},
@@ -152,8 +152,8 @@ fn delete(
         let since = Version::decode(key, value)?.since;
         if history.newest_in(since..until).is_none() {
             let extent = txn.delete_version(Key::parse(of)?, until)?;
-            blocks.extend(extent.map(|extent| extent.block));
+            blocks.extend(extent.map(|extent| (extent.block, extent.len)));
         }
     }
-    Ok(note_unused(txn, now, blocks)?)
+    Ok(note_lost(txn, now, blocks)?)
 }

@@ -15,6 +15,7 @@ use crate::{
     namespace::{directory, open},
     policy::blocks::want,
     tables::{
+        level::{self, Level},
         past::Past,
         rows::{Body, InodeRow, OpenRow},
         txn::{Rows, Txn},
@@ -29,7 +30,7 @@ use dfs_proto::{
     time::Timestamp,
 };
 
-/// The extents that one delivery copies. Its client waits meanwhile.
+/// The extents that one delivery copies before format level 12.
 pub(super) const EXTENTS_MAX: u32 = 262_144;
 
 /// The states of a file that have the content of a stamp and that the client may read, newest first.
@@ -86,6 +87,7 @@ pub(super) fn prepare(
     delivery: &Delivery,
 ) -> Result<bool, FsError> {
     let (mut direct, mut left, mut has_copied) = (extents::AT_ONCE_MAX, EXTENTS_MAX, false);
+    let is_whole = level::has(txn, Level::WHOLE_CONFLICTS)?;
     let policy = directory::growing(txn, delivery.late.home)?.policy;
     let items = delivery.folders.iter().flat_map(|folder| &folder.items);
     for (item, inode) in items.zip(drafts(delivery)) {
@@ -96,11 +98,14 @@ pub(super) fn prepare(
             |row: &InodeRow| draft.as_ref().is_some_and(|draft| draft.mtime != row.mtime);
         let state = states(txn, &delivery.late, base)?
             .find(|state| !state.as_ref().is_ok_and(|(_, row)| is_other(row)));
-        let Some((snapshot, old)) = state.transpose()?.filter(|(_, old)| old.extents <= left)
-        else {
+        let fits = |(_, old): &(u32, InodeRow)| is_whole || old.extents <= left;
+        let Some((snapshot, mut old)) = state.transpose()?.filter(fits) else {
             continue;
         };
-        left -= old.extents;
+        left = left.saturating_sub(old.extents);
+        if is_whole && draft.is_none() {
+            old.extents = count(txn, snapshot, (base.0.inode, &old))?;
+        }
         let mut draft = match draft {
             Some(draft) if draft.size >= old.size || draft.is_gone() => continue,
             Some(draft) => draft,
@@ -144,6 +149,18 @@ pub(super) fn prepare(
         }
     }
     Ok(has_copied)
+}
+
+/// An upper bound of a state's extents. Gathers split old extents, which the old inode does not count.
+fn count(
+    read: &impl Rows,
+    snapshot: u32,
+    (inode, old): (InodeId, &InodeRow),
+) -> Result<u32, FsError> {
+    let page = layout(&Past { read, snapshot }, Map::of(inode, old), 0)?;
+    let found = u32::try_from(page.extents.len()).ok();
+    let all = found.filter(|_| page.until >= old.size);
+    Ok(all.map_or(u32::MAX, |all| all.max(old.extents)))
 }
 
 /// Adds shared extents to a file. The caller counts them, and writes the row.

@@ -49,6 +49,7 @@ pub fn begin(
         ids: None,
         dormant: false,
         has_short_leases: false,
+        silent_hours: None,
     };
     txn.insert(session, &row);
     txn.insert(session, &ProgressRow::default());
@@ -68,8 +69,18 @@ pub fn own(txn: &mut Txn<'_>, session: SessionId, owner: IdentityId) -> Result<(
 /// Sets or clears [`SessionRow::dormant`].
 pub fn set_dormant(txn: &mut Txn<'_>, session: SessionId, dormant: bool) -> Result<(), FsError> {
     let row = txn.row::<SessionRow>(session)?;
-    let row = row.ok_or(FsError::SessionEnded(session))?;
-    txn.put(session, &SessionRow { dormant, ..row });
+    let mut row = row.ok_or(FsError::SessionEnded(session))?;
+    (row.dormant, row.silent_hours) = (dormant, None);
+    txn.put(session, &row);
+    Ok(())
+}
+
+/// Sets [`SessionRow::silent_hours`], unless the session has resumed.
+pub fn note_silence(txn: &mut Txn<'_>, session: SessionId, hours: u32) -> Result<(), FsError> {
+    if let Some(mut row) = txn.row::<SessionRow>(session)?.filter(|row| row.dormant) {
+        row.silent_hours = Some(hours);
+        txn.put(session, &row);
+    }
     Ok(())
 }
 

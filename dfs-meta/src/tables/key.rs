@@ -94,6 +94,8 @@ pub enum Key<'a> {
     Unused(BlockId),
     /// `Y block`: a sealed block that may contain dead bytes.
     Fragmented(BlockId),
+    /// `g inode offset`: a stretch of a file that has got short extents.
+    Scattered(InodeId, u64),
     /// `H block`: the punched ranges of a block.
     Holes(BlockId),
     /// `z stripe`: the shards of a coded block.
@@ -371,6 +373,7 @@ impl Key<'_> {
             Key::Writing { session, block } => of(b'W').u64(session.0).u64(block.0),
             Key::Unused(block) => of(b'G').u64(block.0),
             Key::Fragmented(block) => of(b'Y').u64(block.0),
+            Key::Scattered(inode, offset) => of(b'g').u64(inode.0).u64(offset),
             Key::Holes(block) => of(b'H').u64(block.0),
             Key::Stripe(stripe) => of(b'z').u64(stripe.0),
             Key::Spare(stripe) => of(b'y').u64(stripe.0),
@@ -435,6 +438,7 @@ impl Key<'_> {
             }),
             b'G' => parts.u64().map(|block| Key::Unused(BlockId(block))),
             b'Y' => parts.u64().map(|block| Key::Fragmented(BlockId(block))),
+            b'g' => parts.pair().map(|(of, at)| Key::Scattered(InodeId(of), at)),
             b'H' => parts.u64().map(|block| Key::Holes(BlockId(block))),
             b'z' => parts.u64().map(|id| Key::Stripe(StripeId(id))),
             b'y' => parts.u64().map(|id| Key::Spare(StripeId(id))),

@@ -26,8 +26,14 @@ impl Level {
     pub const QUOTA_RULES: Level = Level(11);
     /// A squashed root has only the permissions of user 65534.
     pub const FULL_SQUASH: Level = Level(11);
+    /// Scattered stretches have marks, and blocks count their lost bytes.
+    pub const GATHERING: Level = Level(12);
+    /// A dormant session's silence adds up across leaders.
+    pub const SILENCE: Level = Level(12);
+    /// A conflict copy takes any number of extents.
+    pub const WHOLE_CONFLICTS: Level = Level(12);
     /// The level of this build.
-    pub const LATEST: Level = Level(11);
+    pub const LATEST: Level = Level(12);
 }
 
 row!(Level, "format level", (): () => Key::Counter(Counter::Level));

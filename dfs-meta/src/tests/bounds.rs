@@ -29,13 +29,13 @@ use dfs_proto::{
 };
 use std::ops::Range;
 
-const FILE: InodeId = InodeId(20);
-const BLOCK: BlockId = BlockId(5);
-const OTHER: BlockId = BlockId(6);
-const NOW: u32 = u32::MAX;
+pub(super) const FILE: InodeId = InodeId(20);
+pub(super) const BLOCK: BlockId = BlockId(5);
+pub(super) const OTHER: BlockId = BlockId(6);
+pub(super) const NOW: u32 = u32::MAX;
 
 /// Extents of one byte that cannot merge.
-fn scattered(block: BlockId, numbers: Range<u32>) -> Vec<Extent> {
+pub(super) fn scattered(block: BlockId, numbers: Range<u32>) -> Vec<Extent> {
     let extent = |n| Extent {
         file_offset: u64::from(n) * 10,
         len: 1,
@@ -45,7 +45,7 @@ fn scattered(block: BlockId, numbers: Range<u32>) -> Vec<Extent> {
     numbers.map(extent).collect()
 }
 
-fn writing(file: InodeId, extents: &[Extent], synced: u32) -> Change {
+pub(super) fn writing(file: InodeId, extents: &[Extent], synced: u32) -> Change {
     let bytes = CommitBytes::Extents {
         extents: extents.to_vec(),
         from_inline: None,
@@ -61,7 +61,7 @@ fn resizing(size: u64) -> Change {
     Change::SetAttr { inode: FILE, set }
 }
 
-fn add(bench: &mut Bench, file: InodeId, extents: &[Extent], synced: u32) {
+pub(super) fn add(bench: &mut Bench, file: InodeId, extents: &[Extent], synced: u32) {
     bench.make(
         InodeId::ROOT,
         &file.to_string(),
@@ -74,7 +74,7 @@ fn add(bench: &mut Bench, file: InodeId, extents: &[Extent], synced: u32) {
 }
 
 /// A file in snapshot 0, whose blocks are `synced` up to a length.
-fn with_file(extents: &[Extent], synced: u32) -> Bench {
+pub(super) fn with_file(extents: &[Extent], synced: u32) -> Bench {
     let mut bench = Bench::new();
     for block in [BLOCK, OTHER] {
         bench.change(allocate(FILE), placement(block, 1));
@@ -84,11 +84,11 @@ fn with_file(extents: &[Extent], synced: u32) -> Bench {
     bench
 }
 
-fn attr(bench: &Bench) -> Attr {
+pub(super) fn attr(bench: &Bench) -> Attr {
     bench.reader().getattr(FILE).unwrap().answer
 }
 
-fn content(bench: &Bench, file: InodeId, snapshot: u32) -> Vec<Extent> {
+pub(super) fn content(bench: &Bench, file: InodeId, snapshot: u32) -> Vec<Extent> {
     let reader = bench.reader();
     let past = Past {
         read: &reader.view_tables(),
@@ -319,7 +319,7 @@ fn the_end_of_a_session_leaves_the_rows_of_its_removed_files_to_later_steps() {
     assert_eq!(content(&bench, InodeId(25), 1), all);
 }
 
-fn delivery(base: &Attr, ids: Range<u64>) -> Act {
+pub(super) fn delivery(base: &Attr, ids: Range<u64>) -> Act {
     let item = Item {
         path: vec![name("file")],
         what: Make::File { open: false },

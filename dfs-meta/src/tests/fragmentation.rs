@@ -6,7 +6,7 @@
 use crate::{
     bench::{Bench, allocate, commit, placement},
     command::{Act, CompactionStep, Grant, Move, Outcome, ReplicaNews},
-    reader::{Cut, Holes, Wants, moves},
+    reader::{Holes, Runs, Stretch, Wants, moves},
 };
 use dfs_proto::{
     attr::{Attr, SetAttr},
@@ -255,7 +255,7 @@ impl World {
             .reader()
             .fragmented(BlockId(0), 1000)
             .expect("reads");
-        let undecided = fragmented.iter().filter(|(.., decided)| !decided);
+        let undecided = fragmented.iter().filter(|(_, mark)| !mark.decided);
         let blocks: Vec<BlockId> = undecided.map(|(block, ..)| *block).collect();
         self.bench.act(Act::Punch {
             blocks: blocks.clone(),
@@ -275,7 +275,7 @@ impl World {
                 .collect();
             let decided = fragmented
                 .iter()
-                .any(|(of, _, decided)| *of == block && *decided);
+                .any(|(of, mark)| *of == block && mark.decided);
             if decided {
                 let holes = holes.expect("decided");
                 assert_eq!(holes.count, before.map_or(1, |before| before.count + 1));
@@ -340,13 +340,10 @@ impl World {
             "each byte once"
         );
         let file = InodeId(10 + self.random.random_range(0..FILES));
-        let layout = self.bench.reader().locate(file, 0).expect("reads").answer;
-        let cut = Cut {
-            inode: file,
-            extents: layout.extents,
-        };
-        // Defragment the file if possible, and otherwise compact the block.
-        let joined = cut.sources(|block| self.sealed.contains_key(&block));
+        let runs = Runs::of(&self.bench.reader().view_tables(), Stretch::around(file, 0));
+        // Gather the file if possible, and otherwise compact the block.
+        let is_sealed = |run: &BlockRange| self.sealed.contains_key(&run.block);
+        let joined = runs.expect("reads").sources(true, is_sealed);
         self.joined += u32::from(joined.is_some());
         let sources = joined.unwrap_or(alive);
         if sources.is_empty() {

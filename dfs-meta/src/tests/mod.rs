@@ -4,6 +4,7 @@ mod apply;
 mod bounds;
 mod differences;
 mod fragmentation;
+mod gathering;
 mod hostile;
 mod large_files;
 mod model;

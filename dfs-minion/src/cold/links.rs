@@ -1,4 +1,4 @@
-//! The calls about stripes: to the master for their plans, and to the holders of shards.
+//! The calls for blocks of which this minion has no copy: to the master for their places, and to the holders of shards.
 
 use super::codec::Built;
 use crate::{
@@ -16,9 +16,11 @@ use dfs_proto::{
     error::{BlockError, FsError},
     extent::{PIECE_BYTES, PIECE_BYTES_MAX},
     id::{BlockId, InodeId, MinionId},
+    minion::BlockSources,
     payload::Gathered,
     service::{BlockBytes, ControlClient},
-    wire::{Address, COLD_REVISION, Pool, Revised, within},
+    timing::Timing,
+    wire::{Address, COLD_REVISION, Pool, Revised, SOURCES_REVISION, within},
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -72,9 +74,10 @@ impl Links {
         }
     }
 
-    /// Returns the default for a master of an earlier build, which has no stripes.
+    /// Returns the default for a master before this revision.
     async fn call<T: Default, Reply: Future<Output = Result<Result<T, FsError>, RpcError>>>(
         &self,
+        revision: u8,
         call: impl FnOnce(ControlClient, MinionId) -> Reply,
     ) -> Result<T, BlockError> {
         let master = self
@@ -86,7 +89,7 @@ impl Links {
         let calling = async {
             let _turn = self.calls.acquire().await;
             let link = self.control.control(&peer).await.map_err(unavailable)?;
-            if link.revision < COLD_REVISION {
+            if link.revision < revision {
                 return Ok(T::default());
             }
             let reply = call(link.client, master.minion).await;
@@ -106,7 +109,26 @@ impl Links {
         let ask = |client: ControlClient, own| async move {
             client.stripe(within(MASTER_TIMEOUT), own, subject).await
         };
-        self.call(ask).await?.ok_or(BlockError::NotHere(subject))
+        self.call(COLD_REVISION, ask)
+            .await?
+            .ok_or(BlockError::NotHere(subject))
+    }
+
+    /// The other holders of a source of this minion's compaction. A slow master must not waste that work.
+    pub(crate) async fn sources(&self, block: BlockId) -> Result<Option<BlockSources>, BlockError> {
+        let ask = |client: ControlClient, own| async move {
+            client
+                .block_sources(within(MASTER_TIMEOUT), own, block)
+                .await
+        };
+        let until = Instant::now() + Timing::DEFAULT.session;
+        loop {
+            let next = Instant::now() + MASTER_TIMEOUT;
+            match self.call(SOURCES_REVISION, ask).await {
+                Err(_) if next < until => sleep_until(next).await,
+                answer => return answer,
+            }
+        }
     }
 
     /// Sends the result of an order.
@@ -114,7 +136,7 @@ impl Links {
         let send = |client: ControlClient, own| async move {
             client.stripe_news(within(MASTER_TIMEOUT), own, news).await
         };
-        self.call(send).await
+        self.call(COLD_REVISION, send).await
     }
 
     pub(super) fn is_own(&self, source: &ShardSource) -> bool {

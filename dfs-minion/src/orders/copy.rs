@@ -16,13 +16,19 @@ use dfs_proto::{
     block::{Capability, Piece, ReplicaState},
     checksum::Crc32c,
     error::BlockError,
-    extent::PIECE_BYTES_MAX,
+    extent::{BLOCK_BYTES_MAX, PIECE_BYTES_MAX},
     id::{BlockId, InodeId, MinionId, SessionId},
     service::{BlockBytes, GivenUp, MinionClient},
     wire::{Address, ExpectedMinion, Revised, within},
 };
 use futures::future::OptionFuture;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Payload bytes of one read and one append.
@@ -37,8 +43,8 @@ const SLOW: Duration = Duration::from_millis(500);
 /// The most payload bytes that a copy gathers for one synced write beside programs.
 const STEP_BYTES_MAX: u32 = 8 << 20;
 
-/// Timeout of one local write. A disk without progress is out of service by then.
-const WRITE_MAX: Duration = Duration::from_secs(60);
+/// Timeout of one local step. A disk without progress is out of service by then.
+pub(super) const DISK_SILENCE: Duration = Duration::from_secs(60);
 
 /// Why a block was not copied.
 #[derive(Debug, thiserror::Error)]
@@ -139,10 +145,10 @@ pub(crate) async fn relocate(
 }
 
 /// The minions to copy from, starting with the last one that succeeded.
-struct Sources<'a> {
+pub(super) struct Sources<'a> {
     appender: &'a Appender,
     block: BlockId,
-    capability: &'a Capability,
+    capability: Capability,
     minions: Vec<(ExpectedMinion, Vec<Address>)>,
     /// The sources that have failed a request.
     failed: Vec<MinionId>,
@@ -155,15 +161,7 @@ pub(crate) async fn copy(
     target: &Target,
     sources: &[(MinionId, Vec<String>)],
 ) -> Result<ReplicaState, CopyError> {
-    let addresses = |of: &[String]| of.iter().filter_map(|text| text.parse().ok()).collect();
-    let minions = expected(&target.capability, sources).map(|(minion, of)| (minion, addresses(of)));
-    let sources = Sources {
-        appender,
-        block: target.block,
-        capability: &target.capability,
-        minions: minions.collect(),
-        failed: Vec::new(),
-    };
+    let sources = Sources::new(appender, target.block, target.capability.clone(), sources);
     if let Some(there) = intact_replica(store, target).await? {
         return Ok(there);
     }
@@ -278,7 +276,7 @@ async fn write(
     };
     let step = (target.work, end - start);
     let written = copy.drive.load.write(step, async {
-        tokio::time::timeout(WRITE_MAX, writing).await
+        tokio::time::timeout(DISK_SILENCE, writing).await
     });
     written
         .await
@@ -344,7 +342,7 @@ fn check(answer: BlockBytes, at: u32, length: u32) -> Result<(Vec<Piece>, Bytes)
 
 impl Source for Sources<'_> {
     async fn given_up(&mut self) -> Result<GivenUp, CopyError> {
-        let (block, capability) = (self.block, self.capability);
+        let (block, capability) = (self.block, &self.capability.clone());
         let ask = |Revised { client, .. }: Revised<MinionClient>| async move {
             let asked = client.given_up(within(ANSWER_MAX), capability.clone(), block);
             let answer = asked.await.map_err(|error| error.to_string())?;
@@ -354,7 +352,7 @@ impl Source for Sources<'_> {
     }
 
     async fn read(&mut self, at: u32, end: u32, length: u32) -> Result<Option<Pieces>, CopyError> {
-        let (block, capability) = (self.block, self.capability);
+        let (block, capability) = (self.block, &self.capability.clone());
         let pace = &self.appender.store.pace;
         pace.share_link((end - at) as usize).await;
         let ask = |link: Revised<MinionClient>| async move {
@@ -369,7 +367,63 @@ impl Source for Sources<'_> {
     }
 }
 
-impl Sources<'_> {
+impl<'a> Sources<'a> {
+    pub(super) fn new(
+        appender: &'a Appender,
+        block: BlockId,
+        capability: Capability,
+        minions: &[(MinionId, Vec<String>)],
+    ) -> Sources<'a> {
+        let addresses = |of: &[String]| of.iter().filter_map(|text| text.parse().ok()).collect();
+        let minions = expected(&capability, minions).map(|(minion, of)| (minion, addresses(of)));
+        Sources {
+            appender,
+            block,
+            minions: minions.collect(),
+            capability,
+            failed: Vec::new(),
+        }
+    }
+
+    /// Reads verified pieces, the first of which has the byte at `start`. Fails with `Damaged` if a
+    /// shorter read may succeed.
+    pub(super) async fn read_around(&mut self, start: u32, end: u32) -> Result<Pieces, BlockError> {
+        let (block, capability) = (self.block, &self.capability.clone());
+        let (pace, is_damaged) = (&self.appender.store.pace, &AtomicBool::new(false));
+        pace.share_link((end - start) as usize).await;
+        let ask = |link: Revised<MinionClient>| async move {
+            let asked = fetch(
+                pace,
+                link,
+                ANSWER_MAX,
+                capability.clone(),
+                block,
+                (start, end),
+            );
+            let answer = asked.await.map_err(|error| error.to_string())?;
+            let answer = answer.map_err(|error| {
+                let is_whole = matches!(error, BlockError::NotHere(_) | BlockError::Gone(_));
+                is_damaged.fetch_or(!is_whole, Ordering::Relaxed);
+                error.to_string()
+            })?;
+            let has_start = |one: &&Piece| {
+                (start.checked_sub(one.block_offset)).is_some_and(|within| within < one.len)
+            };
+            let first = answer.pieces.first().filter(has_start);
+            let at = first.ok_or("the reply lacks the first byte")?.block_offset;
+            check(answer, at, BLOCK_BYTES_MAX)
+        };
+        self.first(start, ask)
+            .await
+            .map_err(|error| match is_damaged.load(Ordering::Relaxed) {
+                true => BlockError::Damaged {
+                    block,
+                    offset: start,
+                },
+                false => BlockError::Unavailable(error.to_string()),
+            })
+    }
+
     /// Returns the first successful reply. A source that fails moves to the end of the list.
     async fn first<T, Answer: Future<Output = Result<T, String>>>(
         &mut self,

@@ -209,9 +209,7 @@ impl Orders {
             capability: &order.capability,
         };
         let written = compaction::compaction(&self.blocks, &self.appender, &target, sources);
-        let outcome = timeout(BLOCK_COPY_MAX, written).await;
-        let outcome = outcome.map_err(|_| "the order timed out".to_owned());
-        let outcome = outcome.and_then(|done| done.map_err(|error| error.to_string()));
+        let outcome = written.await.map_err(|error| error.to_string());
         let there = outcome.map(|()| self.store.replica(order.block));
         self.finish(&order, there);
     }

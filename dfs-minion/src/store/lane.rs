@@ -3,15 +3,13 @@
 //! More urgent work goes first, but any work's turn comes in the end. A holder that has competed with a
 //! program leaves the lane at rest for a multiple of its own time.
 
+use crate::pace::REST_MAX;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep_until},
 };
-
-/// The longest rest. One stalled step must not stop the work for minutes.
-const REST_MAX: Duration = Duration::from_secs(5);
 
 /// The kinds of background work, most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

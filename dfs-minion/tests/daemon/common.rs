@@ -85,6 +85,15 @@ impl Control for Master {
         Err(FsError::UnknownMinion(minion))
     }
 
+    async fn block_sources(
+        self,
+        _: Context,
+        _: MinionId,
+        _: BlockId,
+    ) -> Result<Option<dfs_proto::minion::BlockSources>, FsError> {
+        Ok(None)
+    }
+
     async fn observe(self, _: Context, _: dfs_proto::minion::Observation) -> Result<(), FsError> {
         Ok(())
     }

@@ -6,7 +6,8 @@ use crate::{
     id::{BlockId, MinionId},
     log::{StandbyReply, StandbyRequest},
     minion::{
-        Description, Heartbeat, HeartbeatAnswer, Observation, Registered, Registration, Report,
+        BlockSources, Description, Heartbeat, HeartbeatAnswer, Observation, Registered,
+        Registration, Report,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -48,4 +49,10 @@ pub trait Control {
 
     /// Follows each registration, each change of a disk's note, and reads. Needs revision 11.
     async fn observe(observation: Observation) -> Result<(), FsError>;
+
+    /// The other minions that serve a block, if the minion's compaction reads it. Needs revision 14.
+    async fn block_sources(
+        minion: MinionId,
+        block: BlockId,
+    ) -> Result<Option<BlockSources>, FsError>;
 }

@@ -114,9 +114,9 @@ impl Guard {
             ControlRequest::Keep { keep } => keep.minion,
             ControlRequest::Describe { description } => description.minion,
             ControlRequest::Observe { observation } => observation.minion,
-            ControlRequest::Stripe { minion, .. } | ControlRequest::StripeNews { minion, .. } => {
-                *minion
-            }
+            ControlRequest::Stripe { minion, .. }
+            | ControlRequest::StripeNews { minion, .. }
+            | ControlRequest::BlockSources { minion, .. } => *minion,
         };
         let is_own = self.leader.trust.owners.of_minion(minion) == Some(identity);
         is_own.then_some(()).ok_or(FsError::UnknownMinion(minion))

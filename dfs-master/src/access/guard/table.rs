@@ -85,7 +85,7 @@ permit! { MasterRequest, MasterResponse,
 }
 
 permit! { ControlRequest, ControlResponse,
-    [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe, Stripe, StripeNews, Observe],
+    [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe, Stripe, StripeNews, Observe, BlockSources],
 }
 
 permit! { AdminRequest, AdminResponse,

@@ -3,12 +3,13 @@
 //! After a restart of the master, an unfinished target is an unreferenced block without a writer.
 
 use super::table::{Compaction, Job, Jobs, Stage, State};
-use dfs_proto::id::{BlockId, InodeId, MinionId};
-use std::{ops::RangeInclusive, time::Duration};
+use dfs_meta::reader::Stretch;
+use dfs_proto::id::{BlockId, MinionId};
+use std::time::Duration;
 
-/// Cooldown for a block whose compaction failed, and for a file that was defragmented.
+/// Cooldown for a block whose compaction failed.
 const COOLDOWN: Duration = Duration::from_secs(300);
-/// Maximum cooldown entries of each kind. Beyond that, the oldest entry is evicted.
+/// Maximum cooldown entries. Beyond that, the oldest entry is evicted.
 const COOLDOWNS_MAX: usize = 1024;
 
 impl Jobs {
@@ -33,11 +34,42 @@ impl Jobs {
         self.is_due(Job::Compact(source), now) && !self.is_compaction_source(source)
     }
 
-    /// Whether a file may be defragmented now. The cooldown prevents constant defragmentation of a
-    /// file that is being written.
-    pub fn may_defragment(&self, file: InodeId, now: Duration) -> bool {
-        self.is_due(Job::Defragment(file), now)
-            && self.compactions().all(|(_, one)| one.file != Some(file))
+    /// Whether a gather may read a block now. Gathers move different bytes, so they may share one.
+    pub fn may_gather(&self, source: BlockId, now: Duration) -> bool {
+        let mut whole = self.compactions().filter(|(_, one)| one.visits.is_empty());
+        self.is_due(Job::Compact(source), now) && whole.all(|(_, one)| one.source != source)
+    }
+
+    /// Whether the order of the compaction into `block` is pending, or has its result.
+    pub fn is_ordered(&self, block: BlockId) -> bool {
+        self.compaction(block)
+            .is_some_and(|one| one.stage != Stage::Copying || self.orders.waits(one.by, block))
+    }
+
+    /// The number of running gathers.
+    pub fn gathers(&self) -> usize {
+        let all = self.compactions();
+        all.filter(|(_, one)| !one.visits.is_empty()).count()
+    }
+
+    /// Whether a gather of the stretch is running.
+    pub fn is_gathering(&self, stretch: Stretch) -> bool {
+        let mut visits = self.compactions().flat_map(|(_, one)| &one.visits);
+        visits.any(|(visit, _)| visit.stretch == stretch)
+    }
+
+    /// Whether the minion's compaction has this source.
+    pub fn reads(&self, minion: MinionId, block: BlockId) -> bool {
+        self.compactions()
+            .any(|(_, one)| one.by == minion && one.sources.contains(&block))
+    }
+
+    /// The earliest time at which a new block that awaits its swap was sealed.
+    pub fn sealing_since(&self) -> Option<Duration> {
+        let sealing = self
+            .compactions()
+            .filter(|(_, one)| one.stage == Stage::Sealing);
+        sealing.map(|(_, one)| one.since).min()
     }
 
     /// Returns the compaction into `block`.
@@ -68,22 +100,18 @@ impl Jobs {
         }
     }
 
-    /// Removes and returns a compaction, and starts the cooldown of its file.
-    pub fn end_compaction(&mut self, block: BlockId, now: Duration) -> Option<Compaction> {
-        let State::Compacting(ended) = self.states.remove(&Job::Compact(block))? else {
-            return None;
-        };
-        if let Some(file) = ended.file {
-            let kind = Job::Defragment(InodeId(0))..=Job::Defragment(InodeId(u64::MAX));
-            self.start_cooldown(Job::Defragment(file), kind, now);
+    /// Removes and returns a compaction.
+    pub fn end_compaction(&mut self, block: BlockId) -> Option<Compaction> {
+        match self.states.remove(&Job::Compact(block))? {
+            State::Compacting(ended) => Some(ended),
+            _ => None,
         }
-        Some(ended)
     }
 
-    /// Ends a failed compaction, and also starts the cooldown of its source.
+    /// Ends a failed compaction, and starts the cooldown of its source.
     pub fn abandon_compaction(&mut self, block: BlockId, now: Duration) {
-        if let Some(ended) = self.end_compaction(block, now) {
-            self.start_cooldown(Job::Compact(ended.source), Job::all(Job::Compact), now);
+        if let Some(ended) = self.end_compaction(block) {
+            self.start_cooldown(Job::Compact(ended.source), now);
         }
     }
 
@@ -102,9 +130,9 @@ impl Jobs {
         })
     }
 
-    /// Delays `job`, and bounds the cooldowns in the key range `kind`.
-    fn start_cooldown(&mut self, job: Job, kind: RangeInclusive<Job>, now: Duration) {
-        let cooldowns = self.retries.range(kind);
+    /// Delays `job`, and bounds the cooldowns.
+    fn start_cooldown(&mut self, job: Job, now: Duration) {
+        let cooldowns = self.retries.range(Job::all(Job::Compact));
         if cooldowns.clone().count() >= COOLDOWNS_MAX
             && let Some((&oldest, _)) = cooldowns.min_by_key(|(_, retry)| retry.next)
         {
@@ -122,13 +150,13 @@ mod tests {
 
     #[test]
     fn a_compaction_passes_its_stages_and_cools_down_after_a_failure() {
-        let (old, new, by, file) = (BlockId(1), BlockId(9), MinionId(3), InodeId(4));
+        let (old, new, by) = (BlockId(1), BlockId(9), MinionId(3));
         let mut jobs = Jobs::default();
         let compaction = Compaction {
             session: SessionId(5),
             by,
             source: old,
-            file: Some(file),
+            visits: Vec::new(),
             sources: BTreeSet::from([old, BlockId(2)]),
             moves: Vec::new(),
             stage: Stage::Copying,
@@ -138,15 +166,16 @@ mod tests {
         assert!(jobs.may_compact(old, now) && !jobs.is_compacting(by));
         jobs.begin_compaction(new, compaction.clone());
         assert!(!jobs.may_compact(old, now) && jobs.is_compacting(by));
-        assert!(jobs.is_compaction_source(BlockId(2)) && !jobs.may_defragment(file, now));
+        assert!(jobs.is_compaction_source(BlockId(2)) && !jobs.may_gather(old, now));
+        assert!(jobs.reads(by, old) && !jobs.reads(MinionId(4), old) && !jobs.reads(by, new));
         assert!(jobs.is_compaction_target(new) && !jobs.is_compaction_target(old));
         jobs.set_stage(BlockId(8), Stage::Copied(4));
         jobs.set_stage(new, Stage::Copied(4));
         assert_eq!(jobs.compaction_stages()[0].2, Stage::Copied(4));
         jobs.seal_compaction(new, now);
         assert_eq!(jobs.compaction_stages(), [(new, by, Stage::Sealing, now)]);
-        assert!(jobs.end_compaction(new, now).is_some() && jobs.may_compact(old, now));
-        assert!(!jobs.may_defragment(file, now) && jobs.may_defragment(file, now + COOLDOWN));
+        assert_eq!(jobs.sealing_since(), Some(now));
+        assert!(jobs.end_compaction(new).is_some() && jobs.may_compact(old, now));
         jobs.begin_compaction(new, compaction);
         jobs.set_stage(new, Stage::Failed);
         assert_eq!(jobs.compaction_stages()[0].2, Stage::Failed);

@@ -4,8 +4,8 @@
 //! run, and a scan of the running jobs must not visit the rest.
 
 use super::{backlog::Backlog, orders::OrderQueue, rate::Rate};
-use dfs_meta::command::Move;
-use dfs_proto::id::{BlockId, InodeId, MinionId, SessionId};
+use dfs_meta::command::{Move, Visit};
+use dfs_proto::id::{BlockId, MinionId, SessionId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
@@ -41,8 +41,6 @@ pub(super) enum Job {
     Replicate(BlockId),
     /// The state is stored under the new block, and the retry under the fragmented one.
     Compact(BlockId),
-    /// Has only a retry, because defragmentation runs as a compaction.
-    Defragment(InodeId),
 }
 
 /// The progress of a running job.
@@ -92,10 +90,10 @@ pub struct Compaction {
     pub session: SessionId,
     /// The minion that copies.
     pub by: MinionId,
-    /// The fragmented block that triggered the compaction.
+    /// The first source block, which rests after a failure.
     pub source: BlockId,
-    /// The file being defragmented, if any.
-    pub file: Option<InodeId>,
+    /// For a gather, its stretches. Each says whether the order has all its runs, so that its visit ends.
+    pub visits: Vec<(Visit, bool)>,
     /// All source blocks.
     pub sources: BTreeSet<BlockId>,
     /// The source ranges and their offsets in the new block.

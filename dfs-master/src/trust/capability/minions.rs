@@ -35,6 +35,10 @@ pub(crate) fn equip(
                 source.capability = signer.sign(Permit::Read(None), shard, &[source.minion]);
             }
         }
+        (Reply::BlockSources(Ok(Some(sources))), _) => {
+            let minions = Vec::from_iter(sources.minions.iter().map(|(minion, _)| *minion));
+            sources.capability = signer.sign(Permit::Read(None), sources.block, &minions);
+        }
         _ => {}
     }
 }

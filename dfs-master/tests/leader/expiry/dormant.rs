@@ -7,6 +7,7 @@ use dfs_master::{
     leader::ticks::{Failed, Ticks},
     service::MasterService,
 };
+use dfs_meta::tables::{rows::UpkeepRow, txn::Rows};
 use dfs_proto::{
     change::{Change, Changed},
     error::FsError,
@@ -68,6 +69,54 @@ async fn a_silent_session_resumes_within_a_day() {
     pass(&world, &service, lively, 0).await;
     let ended = poll(&service, silent, 0).await;
     assert_eq!(ended, Err(FsError::SessionEnded(silent)));
+}
+
+#[tokio::test]
+async fn the_silence_of_a_dead_mount_adds_up_across_restarts() {
+    let world = World::new();
+    let mut service = service_of(&world.lead().await);
+    let (silent, lively) = (open(&service).await, open(&service).await);
+    pass(&world, &service, lively, 31).await;
+    for is_left in [true, true, false] {
+        let mut ticks = Ticks::default();
+        for hours in [0, 4, 5] {
+            world.clock.advance(Duration::from_secs(hours * 3600));
+            assert_eq!(ticks.tick(&service.leader).await, Failed::new());
+        }
+        assert_eq!(is_dormant(&service, silent), is_left);
+        // No master runs in this week.
+        service.leader.host.group.checkpoint().await.expect("saved");
+        world.clock.advance(Duration::from_secs(7 * 24 * 3600));
+        service = world.restart(service).await;
+    }
+}
+
+#[tokio::test]
+async fn a_new_mount_gets_the_record_of_the_oldest_absent_one() {
+    let world = World::new();
+    let service = service_of(&world.lead().await);
+    for number in 0..103 {
+        let health = dfs_proto::mount::MountHealth {
+            point: format!("/{number:03}"),
+            ..Default::default()
+        };
+        let session = open(&service).await;
+        let described = service
+            .clone()
+            .describe_mount(within(SOON), session, health);
+        described.await.expect("recorded");
+        if number > 0 {
+            let ended = change(&service, session, 1, Change::EndSession).await;
+            ended.expect("ends");
+        }
+    }
+    let upkeep = service.leader.reader.view_tables().row::<UpkeepRow>(());
+    let mounts = upkeep.expect("reads").expect("exists").mounts;
+    let points = Vec::from_iter(mounts.keys().map(|(_, point)| point.as_str()));
+    assert_eq!(
+        (points.len(), &points[..2], points[99]),
+        (100, &["/000", "/004"][..], "/102")
+    );
 }
 
 #[tokio::test]

@@ -6,11 +6,12 @@ use crate::{
         allocate, collect_garbage,
         extents::{self, Map},
         seal, space,
-        uses::{Use, page, replace_old, replace_present, uses},
+        uses::{Use, page, reach, replace_old, replace_present, uses, whole},
     },
     policy::blocks::want,
     tables::{
         damage::Damage,
+        level::{self, Level},
         rows::{BlockRow, HistoryRow, InodeRow, RunningRow, UndoRow, UseId, Wants},
         txn::{Rows, Txn},
     },
@@ -124,23 +125,16 @@ pub fn swap(
         let of_block = by_block.entry(moved.from.block).or_default();
         of_block.insert(moved.from.start, *moved);
     }
-    let history = txn.row::<HistoryRow>(())?.unwrap_or_default();
-    // An undo resumes a large file after an extent's offset, which a join could pass over.
-    let is_undoing = txn
-        .row::<UndoRow>(())?
-        .is_some_and(|undo| undo.is_running())
-        || txn
-            .row::<RunningRow>(())?
-            .is_some_and(|all| all.0.values().any(|one| one.partial.is_some()));
-    let history = (!is_undoing).then_some(&history);
-    let (mut changed, mut next, from) = (BTreeSet::new(), None, step.flatten());
+    let (history, from) = (joinable_history(txn)?, step.flatten());
+    let (mut changed, mut next) = (BTreeSet::new(), None);
     let mut left = step.map_or(usize::MAX, |_| SWAP_SCANNED_MAX);
-    'blocks: for (block, moves) in by_block.range(from.map_or(BlockId(0), |from| from.block)..) {
-        for one in page(txn, *block, from.filter(|from| from.block == *block), left)? {
+    'windows: for window in windows(txn, &by_block, from)? {
+        let moves = &by_block[&window.block];
+        for one in page(txn, window, from, left)? {
             left -= 1;
             if step.is_some() && (left == 0 || txn.is_spent()?) {
                 next = Some(one.id());
-                break 'blocks;
+                break 'windows;
             }
             let parts = moved_parts(to, &one.extent, moves);
             if parts.is_empty() {
@@ -148,15 +142,60 @@ pub fn swap(
             }
             if one.until.is_some() {
                 replace_old(txn, &one, &with_copies(one.extent, &parts))?;
-            } else if point(txn, history, one.map, &parts)? {
+            } else if point(txn, history.as_ref(), one.map, &parts)? {
                 changed.insert(one.map.inode);
             }
         }
     }
-    collect_garbage::note_unused(txn, now, by_block.into_keys().collect())?;
+    let moved = moves.iter().map(|one| (one.from.block, one.from.bytes()));
+    collect_garbage::note_lost(txn, now, moved.collect())?;
     // Bytes that lost their last reference during the copy are garbage in the new block too.
     collect_garbage::note_unused(txn, now, vec![to])?;
     Ok((changed.into_iter().collect(), next))
+}
+
+/// The snapshots, unless no extents may join now. An undo resumes a large file after an extent's offset,
+/// which a join could pass over.
+pub(super) fn joinable_history(txn: &Txn<'_>) -> Result<Option<HistoryRow>, Damage> {
+    let is_undoing = txn
+        .row::<UndoRow>(())?
+        .is_some_and(|undo| undo.is_running())
+        || txn
+            .row::<RunningRow>(())?
+            .is_some_and(|all| all.0.values().any(|one| one.partial.is_some()));
+    let history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    Ok((!is_undoing).then_some(history))
+}
+
+/// The parts of the blocks in which the references to the moved bytes begin, from the reference `from` on.
+/// A gather takes a few pages from each of many blocks, and must not read all their references.
+fn windows(
+    txn: &Txn<'_>,
+    by_block: &BTreeMap<BlockId, BTreeMap<u32, Move>>,
+    from: Option<UseId>,
+) -> Result<Vec<BlockRange>, Damage> {
+    let (mut all, mut left) = (Vec::<BlockRange>::new(), SWAP_SCANNED_MAX);
+    let is_narrow = level::has(txn, Level::GATHERING)?;
+    for (&block, moves) in by_block.range(from.map_or(BlockId(0), |from| from.block)..) {
+        if !is_narrow {
+            all.push(whole(block));
+            continue;
+        }
+        let resumed = from.filter(|from| from.block == block);
+        let mut floor = resumed.map_or(0, |from| from.block_offset);
+        for moved in moves.values() {
+            if moved.from.end <= floor {
+                continue;
+            }
+            let start = reach(txn, moved.from, floor, &mut left)?.max(floor);
+            floor = moved.from.end;
+            all.push(BlockRange {
+                start,
+                ..moved.from
+            });
+        }
+    }
+    Ok(all)
 }
 
 /// The moved parts of an extent, each paired with its replacement in the new block.

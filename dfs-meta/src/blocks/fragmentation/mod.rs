@@ -1,4 +1,4 @@
-//! Frees space in partly dead blocks by hole punching and compaction, and defragments files.
+//! Frees space in partly dead blocks by hole punching and compaction, and gathers scattered files.
 //!
 //! A block that loses a reference is marked as fragmented. It is evaluated after a grace period for
 //! readers that had located the dead bytes. The decision to punch dead ranges is logged (D5). From
@@ -10,13 +10,15 @@
 //! block. Once that is sealed on all replicas, extents are repointed at it. Both blocks hold the
 //! same bytes, so references added meanwhile are safe and repointing can proceed in steps.
 //!
-//! Defragmentation uses the same mechanism to gather a file range of many extents into one block.
+//! A *gather* is a compaction of the short runs of a file's stretch, which it puts in file order.
 
 mod compaction;
-mod defragment;
+mod layout;
 pub mod policy;
 mod punch;
+mod visits;
 
 pub use compaction::{Move, alive, begin, end, moves, swap};
-pub use defragment::{Cut, cut};
+pub use layout::{RANGES_MAX, Runs, Taken, splits_clones};
 pub use punch::{Holes, carried_out, decide, is_wasteful};
+pub use visits::{MarkChange, Visit, apply as change_marks, begin_search, search};

@@ -37,8 +37,12 @@ pub fn holes(length: u32, live: &[Range], has: &[Range]) -> Option<Vec<Range>> {
     let (before, after) = (bytes(has), bytes(&holes));
     let kept = length.saturating_sub(before);
     let gain = after.saturating_sub(before);
-    let worthwhile = gain >= GAIN_BYTES || gain > 0 && gain >= kept / 8;
-    worthwhile.then_some(holes)
+    is_worth_punch(kept, gain).then_some(holes)
+}
+
+/// Whether freeing `gain` of a block's `kept` bytes justifies an order.
+pub fn is_worth_punch(kept: u32, gain: u32) -> bool {
+    gain >= GAIN_BYTES || gain > 0 && gain >= kept / 8
 }
 
 /// Whether a block of `length` bytes is worth compacting, given its live and punched bytes.

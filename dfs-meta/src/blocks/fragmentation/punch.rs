@@ -51,11 +51,7 @@ pub fn decide(txn: &mut Txn<'_>, now: Timestamp, blocks: &[BlockId]) -> Result<(
         match policy::holes(length, &live, &has.ranges) {
             None if is_wasteful(txn, &row, policy::bytes(&live), &has)? => {
                 // Leave it marked until it can be compacted.
-                let fragmented = FragmentedRow {
-                    since: now,
-                    decided: false,
-                };
-                txn.put(*block, &fragmented);
+                txn.put(*block, &FragmentedRow::prompt(now));
             }
             None => txn.delete::<FragmentedRow>(*block),
             Some(ranges) => record_holes(txn, now, *block, row, ranges),
@@ -95,8 +91,8 @@ fn record_holes(
     ranges: Vec<Range>,
 ) {
     let fragmented = FragmentedRow {
-        since: now,
         decided: true,
+        ..FragmentedRow::prompt(now)
     };
     let punched = row.punched + 1;
     txn.put(block, &fragmented);
@@ -117,11 +113,7 @@ pub fn carried_out(
         if fragmented.is_some_and(|fragmented| fragmented.decided)
             && row.is_some_and(|row| row.punched == count)
         {
-            let fragmented = FragmentedRow {
-                since: now,
-                decided: false,
-            };
-            txn.put(block, &fragmented);
+            txn.put(block, &FragmentedRow::prompt(now));
         }
     }
     Ok(())

@@ -39,8 +39,11 @@ pub fn pending_garbage(read: &impl Rows, now: Timestamp) -> Result<Vec<Garbage>,
     let mut marked = read.page(all::unused().prefix(), BLOCKS_MAX, |key, row: UnusedRow| {
         (block_of(key), row.since, false)
     })?;
-    let fragmented = |key: Key<'_>, row: FragmentedRow| (block_of(key), row.since, row.decided);
-    marked.extend(read.page(all::fragmented().prefix(), BLOCKS_MAX, fragmented)?);
+    let fragmented = |key: Key<'_>, row: FragmentedRow| {
+        (row.lost.is_none()).then(|| (block_of(key), row.since, row.decided))
+    };
+    let prompt = read.page(all::fragmented().prefix(), USES_MAX, fragmented)?;
+    marked.extend(prompt.into_iter().flatten().take(BLOCKS_MAX));
     let (mut pending, mut scanned) = (Vec::new(), 0);
     for (block, since, is_punched) in marked {
         let is_stuck = now.seconds.saturating_sub(since.seconds) > STUCK_SECONDS;

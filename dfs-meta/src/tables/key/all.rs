@@ -79,6 +79,14 @@ pub fn unused() -> KeyBytes {
 pub fn fragmented() -> KeyBytes {
     KeyBytes::of(b'Y')
 }
+/// The marked stretches of all files.
+pub fn scattered() -> KeyBytes {
+    KeyBytes::of(b'g')
+}
+/// The marked stretches of one file.
+pub fn scattered_of(inode: InodeId) -> KeyBytes {
+    scattered().u64(inode.0)
+}
 /// The punched ranges of all blocks.
 pub fn every_hole() -> KeyBytes {
     KeyBytes::of(b'H')

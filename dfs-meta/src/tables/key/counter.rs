@@ -65,6 +65,8 @@ pub enum Counter {
     Level,
     /// `C R`: the clients that retain the earlier root squash.
     Lenient,
+    /// `C g`: the first extent that may lack the mark of its stretch.
+    Unmarked,
 }
 
 impl Counter {
@@ -101,6 +103,7 @@ impl Counter {
             Counter::EpochTimes => b'E',
             Counter::Level => b'L',
             Counter::Lenient => b'R',
+            Counter::Unmarked => b'g',
         }
     }
 
@@ -137,6 +140,7 @@ impl Counter {
             b'E' => Counter::EpochTimes,
             b'L' => Counter::Level,
             b'R' => Counter::Lenient,
+            b'g' => Counter::Unmarked,
             _ => return None,
         })
     }

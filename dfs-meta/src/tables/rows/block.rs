@@ -242,9 +242,39 @@ pub struct FragmentedRow {
     pub since: Timestamp,
     /// Whether a punch is decided and awaits execution by the minions.
     pub decided: bool,
+    /// The bytes that the block has lost since then, while they are too few for a prompt examination.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost: Option<u32>,
 }
 
-row!(FragmentedRow, "fragmented block", id: BlockId => Key::Fragmented(id));
+impl FragmentedRow {
+    /// The mark of a block that needs a prompt examination.
+    pub fn prompt(since: Timestamp) -> FragmentedRow {
+        FragmentedRow {
+            since,
+            decided: false,
+            lost: None,
+        }
+    }
+}
+
+impl Row for FragmentedRow {
+    type Id<'a> = BlockId;
+    const VERSION: u8 = 2;
+    const WHAT: &'static str = "fragmented block";
+
+    fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
+        Key::Fragmented(id)
+    }
+
+    fn version(&self) -> u8 {
+        1 + u8::from(self.lost.is_some())
+    }
+
+    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
+        (version == 1).then(|| row::with_end(bytes, &[0]))?
+    }
+}
 
 /// The punched ranges of a block. No extent references them or ever can again.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -308,11 +338,11 @@ mod tests {
             collecting: true,
         };
         golden::check(BlockId(9), &row, "470000000000000009", "01000001");
-        let row = FragmentedRow {
-            since: Timestamp::EPOCH,
-            decided: true,
-        };
+        let mut row = FragmentedRow::prompt(Timestamp::EPOCH);
+        row.decided = true;
         golden::check(BlockId(9), &row, "590000000000000009", "01000001");
+        (row.decided, row.lost) = (false, Some(5));
+        golden::check(BlockId(9), &row, "590000000000000009", "020000000105");
         let row = HolesRow {
             ranges: vec![(0, 4096), (8192, 65536)],
         };

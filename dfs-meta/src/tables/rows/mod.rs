@@ -15,6 +15,7 @@ mod machines;
 mod minion;
 mod quota;
 mod reply;
+mod scattered;
 mod session;
 mod trust;
 mod xattr;
@@ -45,6 +46,7 @@ pub use machines::{
 pub use minion::MinionRow;
 pub use quota::{ChargeRow, Counted, PolicyRow, QuotaRow, QuotaRuleRow, UncountedRow};
 pub use reply::{ProgressRow, Remembered, ReplyRow};
+pub use scattered::{ScatteredRow, Stretch, UnmarkedRow};
 pub use session::{AbandonedRow, OpenRow, SessionRow};
 pub use trust::{AuditRow, IdentityRow, LenientRow, RenewalRow, SecurityRow};
 pub use xattr::XattrRow;

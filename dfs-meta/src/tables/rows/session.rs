@@ -31,23 +31,31 @@ pub struct SessionRow {
     pub dormant: bool,
     /// The session caches only for a short lease after each renewal.
     pub has_short_leases: bool,
+    /// The hours for which leaders have found the session dormant, from the first one on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silent_hours: Option<u32>,
 }
 
 impl Row for SessionRow {
     type Id<'a> = SessionId;
-    const VERSION: u8 = 5;
+    const VERSION: u8 = 6;
     const WHAT: &'static str = "session";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
         Key::Session(id)
     }
 
+    fn version(&self) -> u8 {
+        5 + u8::from(self.silent_hours.is_some())
+    }
+
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
         match version {
-            1 => with_end(bytes, &[0, 0, 0, 0]),
-            2 => with_end(bytes, &[0, 0, 0]),
-            3 => with_end(bytes, &[0, 0]),
-            4 => with_end(bytes, &[0]),
+            1 => with_end(bytes, &[0, 0, 0, 0, 0]),
+            2 => with_end(bytes, &[0, 0, 0, 0]),
+            3 => with_end(bytes, &[0, 0, 0]),
+            4 => with_end(bytes, &[0, 0]),
+            5 => with_end(bytes, &[0]),
             _ => None,
         }
     }
@@ -103,6 +111,7 @@ mod tests {
             ids: Some(4..7),
             dormant: false,
             has_short_leases: false,
+            silent_hours: None,
         };
         golden::check(
             SessionId(5),
@@ -110,6 +119,12 @@ mod tests {
             "530000000000000005",
             "050168056d6f756e7400000001090104070000",
         );
+        let silent = SessionRow {
+            silent_hours: Some(3),
+            ..row.clone()
+        };
+        let value = "060168056d6f756e74000000010901040700000103";
+        golden::check(SessionId(5), &silent, "530000000000000005", value);
         let released = SessionRow::upgrade(3, b"\x01h\x05mount\0\0\0\x01\x09\x01\x04\x07");
         assert_eq!(released.as_ref(), Some(&row));
         let upgraded = SessionRow::upgrade(1, b"\x01h\x05mount\0\0\0");

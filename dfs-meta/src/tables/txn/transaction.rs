@@ -78,6 +78,11 @@ impl<'v> Txn<'v> {
         (self.now, self.expects_wrong_clocks) = (now, expects_wrong_clocks);
     }
 
+    /// The command's time.
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
     /// The moment of a change that was made at `time`.
     pub fn moment(&self, time: Timestamp) -> Moment {
         let applied = self.expects_wrong_clocks.then_some(self.now);

@@ -11,7 +11,7 @@ mod undo;
 
 use crate::{
     apply::Storage,
-    command::{Act, Command, CompactionStep, HistoryChange, Outcome, ReplicaNews},
+    command::{Act, Command, CompactionStep, HistoryChange, MarkChange, Outcome, ReplicaNews},
     fsck::{Faults, audit},
     history::{expiry::Sweep, index},
     oracle::check,
@@ -177,6 +177,9 @@ impl Historian {
         for part in moves.chunks(3) {
             let swapped = self.act(compaction(CompactionStep::SwapFrom(part.to_vec(), None)));
             assert!(matches!(swapped, Outcome::Swapped(_)), "{swapped:?}");
+        }
+        for one in crate::blocks::uses::uses(&reader.view_tables(), block).expect("reads") {
+            self.act(Act::Marks(MarkChange::Join(one.map.inode, 0)));
         }
         self.act(Act::Punch {
             blocks: vec![*source],

@@ -1,6 +1,8 @@
 //! Re-replication, compaction, failover and the inspecting commands work on a secured cluster.
 
-use super::holder::{SMALL, fetch, link, locate, new_mount, open, pattern, stored, truncate};
+use super::holder::{
+    SMALL, fetch, layout, link, locate, new_mount, open, pattern, stored, truncate,
+};
 use crate::trust::world::{Member, PATIENCE, World, read, soon, until, write};
 use dfs_proto::{
     block::Capability,
@@ -48,6 +50,39 @@ async fn minions_copy_and_compact_with_the_capabilities_of_their_orders() {
         let link = link(&world, &ann, minion.id).await;
         assert_eq!(fetch(&link, &compacted, 0..1).await, Ok(pattern(1, SMALL)));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_minion_gathers_a_file_from_blocks_that_only_other_minions_have() {
+    let mut world = World::secured(1).await;
+    for _ in 0..7 {
+        world.add_minion().await;
+    }
+    let (mut bytes, ann) = (pattern(1, 1 << 20), world.member(Role::Client).await);
+    let dfs = new_mount(&world).await;
+    let inode = write(&dfs, InodeId::ROOT, "file", &bytes).await;
+    dfs.shutdown(PATIENCE).await.unwrap();
+    for round in 0..12 {
+        let dfs = world.mount(&ann).await;
+        let file = open(&dfs, inode).await;
+        for at in (round * 8192..bytes.len()).step_by(128 << 10) {
+            bytes[at..at + 1000].copy_from_slice(&pattern(at as u64, 1000));
+            let written = file.write(Some(at as u64), &bytes[at..at + 1000], false);
+            written.await.unwrap();
+        }
+        file.fsync().await.unwrap();
+        dfs.shutdown(PATIENCE).await.unwrap();
+    }
+    let places = layout(&world, &ann, inode).await.blocks;
+    let has_all = |id| places.iter().all(|place| place.replicas.contains(id));
+    assert!(!world.minions.iter().any(|minion| has_all(&minion.id)));
+
+    world.clock.skip(Duration::from_secs(25 * 3600));
+    until("the file is gathered", async || {
+        layout(&world, &ann, inode).await.blocks.len() == 1
+    })
+    .await;
+    assert!(read(&world.mount(&ann).await, inode).await.unwrap() == bytes);
 }
 
 #[tokio::test(flavor = "multi_thread")]

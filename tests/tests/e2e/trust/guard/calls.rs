@@ -115,6 +115,7 @@ pub(super) fn control(minion: MinionId) -> Calls<ControlRequest> {
         [Minion] Describe { description: dfs_proto::minion::Description { minion, incarnation, up_ms: 0, drains: vec![], open: vec![] } }
         [Minion] Observe { observation: dfs_proto::minion::Observation { minion, incarnation, disks: vec![], open: vec![], read: vec![] } }
         [Minion] Stripe { minion, subject: BlockId(1) }
+        [Minion] BlockSources { minion, block: BlockId(1) }
         [Minion] StripeNews { minion, news: dfs_proto::cold::StripeNews::Described(BlockId(1), None) }
         [Minion] Register { registration: registration(Some(minion), 1), accept_new_disks: true }
     }
