@@ -314,8 +314,8 @@ def classes(clusters: Clusters, sizes: Sizes) -> Iterator[Row]:
 PARTS = {part.__name__: part for part in (start, scale, share, removal, classes)}
 
 
-def run_parts(options: argparse.Namespace) -> bool:
-    """Prints the table, and returns whether all targets are met."""
+def prepare(options: argparse.Namespace) -> None:
+    """Sets up the namespaces of `isolate`, from inside."""
     folder: Path = options.inside
     os.environ.update(PATH=f"{options.bin}:{os.environ['PATH']}", HOME=str(folder), DFS_IDENTITY="none")
     os.environ["DFS_MASTER"] = MASTERS
@@ -325,6 +325,12 @@ def run_parts(options: argparse.Namespace) -> bool:
         is_needed = any(path.is_relative_to(point) for path in (folder, options.bin, Path(__file__).resolve()))
         if (kind.split(".")[0] == "fuse" or source.startswith("/dev/loop") and kind != "squashfs") and not is_needed:
             subprocess.run(["umount", "-lci", point], capture_output=True, check=False)
+
+
+def run_parts(options: argparse.Namespace) -> bool:
+    """Prints the table, and returns whether all targets are met."""
+    folder: Path = options.inside
+    prepare(options)
 
     def clusters(part: str, hard_disks: int, ssd_bytes: int = 0) -> contextlib.AbstractContextManager[Cluster]:
         return stopped_cluster(folder / f"{part}-{hard_disks}", cgroup("blkio", folder.name), hard_disks, ssd_bytes)

@@ -1,4 +1,4 @@
-"""The clusters of disks.py: three masters in memory, and three minions on loop disks that a cgroup limits."""
+"""The clusters of disks.py and years.py: three masters in memory, and three minions on limited loop disks."""
 
 import contextlib
 import http.client
@@ -78,11 +78,11 @@ class Cluster:
     def all_disks(self) -> list[Disk]:
         return [disk for disks in self.disks.values() for disk in disks]
 
-    def limit(self, is_on: bool) -> None:
+    def limit(self, is_on: bool, bytes_per_s: int = BYTES_PER_S) -> None:
         """Sets or lifts the limits of the hard disks."""
         for device in [(disk.sys / "dev").read_text().strip() for disk in self.all_disks() if disk.is_hard]:
             for way in ("read", "write"):
-                for unit, most in (("iops", REQUESTS_PER_S), ("bps", BYTES_PER_S)):
+                for unit, most in (("iops", REQUESTS_PER_S), ("bps", bytes_per_s)):
                     if self.group.parent == CGROUPS:
                         (self.group / "io.max").write_text(f"{device} {way[0]}{unit}={most if is_on else 'max'}")
                     else:
