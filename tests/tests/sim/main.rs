@@ -27,13 +27,14 @@ mod scenarios;
 mod shared;
 mod survey;
 mod world;
+mod years;
 
 use dfs_host::{
     clock::{Clock, SystemClock},
     logs,
 };
 use dfs_tests::wait::Stopwatch;
-use run::{run, run_directed};
+use run::{run, run_directed, run_years};
 use world::Kind;
 
 use std::{
@@ -56,6 +57,9 @@ const LOGGED: &str = "info,sim=debug,dfs_master=debug,dfs_minion=debug,dfs_clien
 
 /// The value of `DFS_SCENARIO` for a run with random faults.
 const STORM: &str = "";
+
+/// The value of `DFS_SCENARIO` for an ageing cluster, before its number of periods.
+const YEARS: &str = "years-";
 
 /// Odd seeds have one master and even seeds three, unless `DFS_MASTERS` names the number.
 fn masters(seed: u64) -> usize {
@@ -166,14 +170,20 @@ fn run_scenario(name: &str) {
 fn one_seed() {
     let seed = from_environment("DFS_SEED").unwrap_or(1);
     let scenario = std::env::var("DFS_SCENARIO").unwrap_or_default();
-    let steps = (scenario != STORM).then(|| scenarios::named(&scenario));
+    let periods = scenario
+        .strip_prefix(YEARS)
+        .map(|n| n.parse().expect("a number"));
+    let steps = (scenario != STORM && periods.is_none()).then(|| scenarios::named(&scenario));
     // Uses a fresh thread, which has not yet read the clock or drawn random bytes.
     let one = std::thread::Builder::new()
         .stack_size(16 << 20)
         .spawn(move || {
             machine::simulate(seed);
             logs::init(logs::LogFormat::Human, LOGGED);
-            steps.map_or_else(|| run(seed, masters(seed), kind(seed)), run_directed)
+            match periods {
+                Some(periods) => run_years(seed, periods),
+                None => steps.map_or_else(|| run(seed, masters(seed), kind(seed)), run_directed),
+            }
         });
     let report = one.expect("starts").join().expect("see the panic above");
     println!("seed {seed}: {report}");
@@ -197,6 +207,19 @@ fn the_same_seed_gives_the_same_run() {
     let (well, summary) = run_apart(2, STORM);
     assert!(well, "{summary}");
     assert_eq!(run_apart(2, STORM), (well, summary));
+}
+
+/// Two months, or in the long form half a year on ten seeds.
+#[test]
+fn months_of_changes_in_place_level_off() {
+    let (first, count, periods) = match dfs_tests::long() {
+        true => (today() * 1000, 10, 11),
+        false => (20, 1, 3),
+    };
+    let first = from_environment("DFS_SEED").unwrap_or(first);
+    let count = from_environment("DFS_SEEDS").unwrap_or(count);
+    let broken = run_all(first, count, &format!("{YEARS}{periods}"));
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
 /// Days since 1970.

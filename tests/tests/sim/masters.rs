@@ -39,6 +39,8 @@ pub(crate) struct Masters {
     was_set_back: Cell<bool>,
     clone_tables: Arc<MemoryTables>,
     was_cloned: Cell<bool>,
+    /// Whether snapshots have the default retention.
+    pub(crate) retains_long: Cell<bool>,
     /// Asks a follower to take the lead with this election timeout.
     pub(crate) usurper: (Cell<Option<(Place, Duration)>>, Notify),
 }
@@ -56,6 +58,7 @@ impl Masters {
             clone_tables: Arc::default(),
             usurper: Default::default(),
             was_cloned: Cell::default(),
+            retains_long: Cell::default(),
         }
     }
 
@@ -311,7 +314,7 @@ async fn run(world: &World, place: Place) -> Result<(), DaemonError> {
         .borrow_mut()
         .insert(machine.place, Arc::clone(&services));
     // A short retention makes snapshots expire during the storm. A failure ends the master too.
-    if let Some(leader) = services.leader() {
+    if let Some(leader) = services.leader().filter(|_| !masters.retains_long.get()) {
         let retain = HistoryChange::Retain(Retention::of(6, 1, 1));
         let _ = leader.snapshots.change_history(retain).await;
     }

@@ -15,6 +15,7 @@ use crate::{
     scenarios::Scenario,
     shared,
     world::{Kind, Place, World},
+    years,
 };
 use std::{
     cell::{Cell, RefCell},
@@ -96,6 +97,18 @@ pub(crate) fn run_directed(scenario: Scenario) -> Report {
     watch_panics();
     let mut run = Run::new(3, MINIONS[0], Kind::Separate);
     let ended = run.follow(scenario);
+    run.report(ended, 1)
+}
+
+/// Like [`run`], with the months of [`years`] in place of the storm.
+pub(crate) fn run_years(seed: u64, periods: usize) -> Report {
+    watch_panics();
+    let minions = MINIONS[usize::try_from(seed / 4 % 6).expect("is small")];
+    let mut run = Run::new(3, minions, Kind::Separate);
+    run.world.masters.retains_long.set(true);
+    run.world.end();
+    let ended = run.until("clients still run", CLIENTS_END, World::clients_are_done);
+    let ended = ended.and_then(|()| years::live(&mut run, periods));
     run.report(ended, 1)
 }
 

@@ -80,6 +80,7 @@ impl Place {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MachineClock {
     off_ms: Arc<AtomicI64>,
+    skipped: Arc<parking_lot::Mutex<Duration>>,
     /// The time at which the clock stands still.
     stopped: Arc<parking_lot::Mutex<Option<Duration>>>,
 }
@@ -90,6 +91,11 @@ impl MachineClock {
         *self.stopped.lock() = stops.then(|| self.monotonic());
     }
 
+    /// Lets time pass at once.
+    pub(crate) fn skip(&self, time: Duration) {
+        *self.skipped.lock() += time;
+    }
+
     /// Sets the wall clock's offset.
     pub(crate) fn step(&self, by_ms: i64) {
         self.off_ms.store(by_ms, Ordering::Relaxed);
@@ -98,7 +104,9 @@ impl MachineClock {
 
 impl Clock for MachineClock {
     fn monotonic(&self) -> Duration {
-        let running = || EPOCH + turmoil::sim_elapsed().unwrap_or_else(machine::elapsed);
+        let running = || {
+            EPOCH + *self.skipped.lock() + turmoil::sim_elapsed().unwrap_or_else(machine::elapsed)
+        };
         self.stopped.lock().unwrap_or_else(running)
     }
 
