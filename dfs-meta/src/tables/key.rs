@@ -358,18 +358,11 @@ impl Key<'_> {
                 generation,
                 file_offset,
                 until,
-            } => of(b'U')
-                .u64(block.0)
-                .u32(block_offset)
-                .u64(inode.0)
-                .u32(generation)
-                .u64(file_offset)
-                .then(
-                    until
-                        .map(u32::to_be_bytes)
-                        .as_ref()
-                        .map_or(&[], |until| until),
-                ),
+            } => {
+                let place = of(b'U').u64(block.0).u32(block_offset);
+                let key = place.u64(inode.0).u32(generation).u64(file_offset);
+                until.map_or(key, |until| key.u32(until))
+            }
             Key::Writing { session, block } => of(b'W').u64(session.0).u64(block.0),
             Key::Unused(block) => of(b'G').u64(block.0),
             Key::Fragmented(block) => of(b'Y').u64(block.0),
