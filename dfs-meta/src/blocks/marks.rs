@@ -14,8 +14,8 @@ use std::time::Duration;
 
 /// A file or stretch with so few extents is in order, whatever its size.
 pub const FEW: u32 = 16;
-/// Random writes of this size still leave 16 runs in each MiB.
-const SHORT_BYTES: u32 = 128 << 10;
+/// Random writes of this size leave the four runs in each MiB that a stretch at rest may have.
+const SHORT_BYTES: u32 = 512 << 10;
 /// So many pages are an eighth of a stretch, which bounds the copied bytes for each written one.
 const ADDED_MAX: u32 = 2048;
 /// The time between the visits of a mark.

@@ -73,9 +73,9 @@ fn a_mark_outlasts_a_visit_that_writes_have_overtaken() {
     assert_eq!(marks(&bench), []);
     write(&mut bench, pages(BLOCK, 9, 9, 1));
     write(&mut bench, pages(BLOCK, 10, 10, 1));
-    write(&mut bench, pages(BLOCK, 100, 20, 32));
+    write(&mut bench, pages(BLOCK, 100, 100, 128));
     assert_eq!(marks(&bench), [(0, 1)], "merged and long extents are free");
-    write(&mut bench, pages(BLOCK, 5, 60, 1));
+    write(&mut bench, pages(BLOCK, 500, 500, 32));
     let visit = Act::Marks(MarkChange::Visited(vec![Visit {
         stretch: Stretch::around(FILE, 0),
         seen: 1,
