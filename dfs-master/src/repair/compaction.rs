@@ -211,6 +211,11 @@ fn place(repair: &Repair, block: BlockId, by: MinionId, plan: &Plan) -> Option<V
 
 /// Advances each running compaction by one step.
 pub(crate) async fn advance_compactions(repair: &Repair) -> Result<(), FsError> {
+    let now = repair.now();
+    // The writers need the space more.
+    if repair.space.grants.lock().shortage.since(now).is_some() {
+        repair.jobs.lock().abandon_gathers(now);
+    }
     let stages = repair.jobs.lock().compaction_stages();
     for (block, by, stage, since) in stages {
         let now = repair.now();
@@ -260,7 +265,7 @@ fn waiting(row: &BlockRow, is_alive: impl Fn(MinionId) -> bool) -> usize {
 /// Points files at the new block and notifies their lease holders. Does not wait: the old block
 /// outlives every cached layout.
 async fn swap_in(repair: &Repair, block: BlockId) -> Result<(), FsError> {
-    let Some(mut compaction) = repair.jobs.lock().end_compaction(block) else {
+    let Some(mut compaction) = repair.jobs.lock().end_compaction(block, repair.now()) else {
         return Ok(());
     };
     // Each command then reads the references of few blocks.

@@ -101,8 +101,11 @@ impl Evictor {
             surveyed = self.surveyor.partial(snapshots, demand).await?;
         }
         // Surveys after the first decision are no advance, or else writes could wait for ever.
+        let is_borrowed = snapshots.repair.jobs.lock().borrows_space(now);
         if let Some(since) = since
-            && (self.decided < since.max(self.evicted) || self.is_trimming(snapshots).await?)
+            && (is_borrowed
+                || self.decided < since.max(self.evicted)
+                || self.is_trimming(snapshots).await?)
         {
             note_advance(snapshots);
         }
@@ -202,6 +205,10 @@ impl Evictor {
             snapshots.space.grants.lock().shortage.hope();
         }
         if since.is_none() && need.cushion(held) == 0 {
+            return Ok(Vec::new());
+        }
+        // A gather must cost neither a write nor a file's history.
+        if snapshots.repair.jobs.lock().borrows_space(now) {
             return Ok(Vec::new());
         }
         need.garbage = self.garbage(snapshots, now).await?;

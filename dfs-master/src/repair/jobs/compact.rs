@@ -12,6 +12,9 @@ const COOLDOWN: Duration = Duration::from_secs(300);
 /// Maximum cooldown entries. Beyond that, the oldest entry is evicted.
 const COOLDOWNS_MAX: usize = 1024;
 
+/// After a gather, the garbage that it leaves has its marks, and has usually returned, within this time.
+const RETURN_TIME: Duration = Duration::from_secs(30);
+
 impl Jobs {
     /// Whether the block is the target of a compaction.
     pub fn is_compaction_target(&self, block: BlockId) -> bool {
@@ -50,6 +53,11 @@ impl Jobs {
     pub fn gathers(&self) -> usize {
         let all = self.compactions();
         all.filter(|(_, one)| !one.visits.is_empty()).count()
+    }
+
+    /// Whether a gather takes space that is about to return.
+    pub fn borrows_space(&self, now: Duration) -> bool {
+        self.gathers() > 0 || self.gathered.is_some_and(|at| now < at + RETURN_TIME)
     }
 
     /// Whether a gather of the stretch is running.
@@ -101,17 +109,32 @@ impl Jobs {
     }
 
     /// Removes and returns a compaction.
-    pub fn end_compaction(&mut self, block: BlockId) -> Option<Compaction> {
-        match self.states.remove(&Job::Compact(block))? {
-            State::Compacting(ended) => Some(ended),
-            _ => None,
-        }
+    pub fn end_compaction(&mut self, block: BlockId, now: Duration) -> Option<Compaction> {
+        let State::Compacting(ended) = self.states.remove(&Job::Compact(block))? else {
+            return None;
+        };
+        self.gathered = self.gathered.max((!ended.visits.is_empty()).then_some(now));
+        Some(ended)
     }
 
     /// Ends a failed compaction, and starts the cooldown of its source.
     pub fn abandon_compaction(&mut self, block: BlockId, now: Duration) {
-        if let Some(ended) = self.end_compaction(block) {
+        if let Some(ended) = self.end_compaction(block, now) {
             self.start_cooldown(Job::Compact(ended.source), now);
+        }
+    }
+
+    /// Ends all gathers. Their new blocks become garbage.
+    pub fn abandon_gathers(&mut self, now: Duration) {
+        let gathers = self.compactions().filter(|(_, one)| !one.visits.is_empty());
+        for (block, by) in Vec::from_iter(gathers.map(|(block, one)| (block, one.by))) {
+            if self
+                .compaction(block)
+                .is_some_and(|one| one.stage == Stage::Copying)
+            {
+                self.orders.withdraw(by, block);
+            }
+            self.abandon_compaction(block, now);
         }
     }
 
@@ -175,7 +198,7 @@ mod tests {
         jobs.seal_compaction(new, now);
         assert_eq!(jobs.compaction_stages(), [(new, by, Stage::Sealing, now)]);
         assert_eq!(jobs.sealing_since(), Some(now));
-        assert!(jobs.end_compaction(new).is_some() && jobs.may_compact(old, now));
+        assert!(jobs.end_compaction(new, now).is_some() && jobs.may_compact(old, now));
         jobs.begin_compaction(new, compaction);
         jobs.set_stage(new, Stage::Failed);
         assert_eq!(jobs.compaction_stages()[0].2, Stage::Failed);

@@ -29,6 +29,8 @@ pub struct Jobs {
     pub orders: OrderQueue,
     /// The re-replication totals so far.
     pub replicated: Replicated,
+    /// The time at which the last gather ended.
+    pub(super) gathered: Option<Duration>,
     /// The recent re-replication rate.
     pub rate: Rate,
 }

@@ -6,7 +6,7 @@ use dfs_tests::{
     kernel, logs, long, pattern,
     wait::{self, Stopwatch},
 };
-use std::{fs, process::Command, time::Duration};
+use std::{fs, os::unix::fs::FileExt, process::Command, time::Duration};
 
 const MIB: u64 = 1 << 20;
 
@@ -105,6 +105,47 @@ mod as_root {
         });
         assert!(ended.is_some_and(|ended| ended.success()), "{command:?}");
         longest
+    }
+
+    #[test]
+    fn a_gather_yields_its_space_to_a_write_that_needs_it() {
+        let mut cluster = Cluster::of(Shape {
+            minions: 1,
+            copies: 1,
+            minion_disk: Some(400),
+            minion: vec!["--background-rate=8MiB".to_owned()],
+            snapshots: false,
+            ..Shape::default()
+        });
+        cluster.announce(logs::DISK_FULL);
+        let (image, mut bytes) = (cluster.path().join("image"), vec![1; 48 << 20]);
+        fs::write(&image, &bytes).expect("fits");
+        let file = fs::File::options().write(true).open(&image).expect("opens");
+        for at in (0..2100).map(|n| n * 20_480) {
+            bytes[at..at + 4096].fill(2);
+            file.write_all_at(&bytes[at..at + 4096], at as u64)
+                .expect("fits");
+        }
+        file.sync_all().expect("is synced");
+        let (before, space) = (cluster.taken(), || {
+            kernel::statfs(cluster.path()).expect("answers")
+        });
+        wait::until(PATIENCE, "a part of the gather", || {
+            cluster.taken() > before + 4 * MIB
+        });
+        // Another program leaves 24 MiB, of which the gather soon takes more than half.
+        let taken = space().1 - before - 24 * MIB;
+        run(
+            &cluster,
+            &format!("fallocate -l {taken} $top/minion-1/filler"),
+        );
+        wait::until(PATIENCE, "the shortage", || space().0 < 10 * MIB);
+        run(
+            &cluster,
+            "dd if=/dev/zero of=rest bs=1M count=16 conv=fsync",
+        );
+        assert!(fs::read(&image).expect("reads") == bytes);
+        cluster.end();
     }
 
     #[test]
