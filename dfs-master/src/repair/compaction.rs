@@ -17,7 +17,7 @@ use dfs_proto::{
     error::FsError,
     extent::BLOCK_BYTES_MAX,
     id::{BlockId, InodeId, MinionId, SessionId},
-    minion::{BlockRange, BlockSources, Task},
+    minion::{BlockRange, BlockSources, Liveness, Task},
     session::{Event, Recall},
     timing::BLOCK_COPY_AWAITED,
 };
@@ -216,6 +216,10 @@ pub(crate) async fn advance_compactions(repair: &Repair) -> Result<(), FsError> 
     if repair.space.grants.lock().shortage.since(now).is_some() {
         repair.jobs.lock().abandon_gathers(now);
     }
+    let candidates = repair.planning_inputs().0.into_iter();
+    let live = candidates.filter(|one| one.liveness == Liveness::Alive);
+    let live = Vec::from_iter(live.map(|one| one.minion));
+    repair.jobs.lock().review_returning(&live, now);
     let stages = repair.jobs.lock().compaction_stages();
     for (block, by, stage, since) in stages {
         let now = repair.now();

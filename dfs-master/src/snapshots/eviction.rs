@@ -101,7 +101,7 @@ impl Evictor {
             surveyed = self.surveyor.partial(snapshots, demand).await?;
         }
         // Surveys after the first decision are no advance, or else writes could wait for ever.
-        let is_borrowed = snapshots.repair.jobs.lock().borrows_space(now);
+        let is_borrowed = snapshots.repair.jobs.lock().borrows_space();
         if let Some(since) = since
             && (is_borrowed
                 || self.decided < since.max(self.evicted)
@@ -208,7 +208,7 @@ impl Evictor {
             return Ok(Vec::new());
         }
         // A gather must cost neither a write nor a file's history.
-        if snapshots.repair.jobs.lock().borrows_space(now) {
+        if snapshots.repair.jobs.lock().borrows_space() {
             return Ok(Vec::new());
         }
         need.garbage = self.garbage(snapshots, now).await?;

@@ -12,8 +12,9 @@ const COOLDOWN: Duration = Duration::from_secs(300);
 /// Maximum cooldown entries. Beyond that, the oldest entry is evicted.
 const COOLDOWNS_MAX: usize = 1024;
 
-/// After a gather, the garbage that it leaves has its marks, and has usually returned, within this time.
-const RETURN_TIME: Duration = Duration::from_secs(30);
+/// A block of an ended gather frees nothing more once no minion has had work on it for this long.
+/// The time covers the grace periods before an order, and the heartbeats after it.
+const RETURN_PAUSE: Duration = Duration::from_secs(30);
 
 impl Jobs {
     /// Whether the block is the target of a compaction.
@@ -56,8 +57,23 @@ impl Jobs {
     }
 
     /// Whether a gather takes space that is about to return.
-    pub fn borrows_space(&self, now: Duration) -> bool {
-        self.gathers() > 0 || self.gathered.is_some_and(|at| now < at + RETURN_TIME)
+    pub fn borrows_space(&self) -> bool {
+        self.gathers() > 0 || !self.returning.is_empty()
+    }
+
+    /// Follows the work on the blocks of ended gathers, however slow the disks of the `live` minions are.
+    pub fn review_returning(&mut self, live: &[MinionId], now: Duration) {
+        let mut returning = std::mem::take(&mut self.returning);
+        // The other blocks may be waiting for the same minion.
+        let is_compacting = (self.compactions())
+            .any(|(_, one)| one.visits.is_empty() && returning.contains_key(&one.source));
+        returning.retain(|block, worked| {
+            if is_compacting || live.iter().any(|one| self.orders.waits(*one, *block)) {
+                *worked = now;
+            }
+            now < *worked + RETURN_PAUSE
+        });
+        self.returning = returning;
     }
 
     /// Whether a gather of the stretch is running.
@@ -113,7 +129,10 @@ impl Jobs {
         let State::Compacting(ended) = self.states.remove(&Job::Compact(block))? else {
             return None;
         };
-        self.gathered = self.gathered.max((!ended.visits.is_empty()).then_some(now));
+        if !ended.visits.is_empty() {
+            let blocks = ended.sources.iter().chain([&block]);
+            self.returning.extend(blocks.map(|block| (*block, now)));
+        }
         Some(ended)
     }
 
@@ -168,23 +187,54 @@ impl Jobs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_proto::id::SessionId;
+    use dfs_meta::command::Visit;
+    use dfs_proto::{
+        id::{InodeId, SessionId},
+        minion::Task,
+    };
     use std::collections::BTreeSet;
 
-    #[test]
-    fn a_compaction_passes_its_stages_and_cools_down_after_a_failure() {
-        let (old, new, by) = (BlockId(1), BlockId(9), MinionId(3));
-        let mut jobs = Jobs::default();
-        let compaction = Compaction {
+    const OLD: BlockId = BlockId(1);
+    const BY: MinionId = MinionId(3);
+
+    fn compaction(visits: Vec<(Visit, bool)>) -> Compaction {
+        Compaction {
             session: SessionId(5),
-            by,
-            source: old,
-            visits: Vec::new(),
-            sources: BTreeSet::from([old, BlockId(2)]),
+            by: BY,
+            source: OLD,
+            visits,
+            sources: BTreeSet::from([OLD, BlockId(2)]),
             moves: Vec::new(),
             stage: Stage::Copying,
             since: Duration::ZERO,
+        }
+    }
+
+    #[test]
+    fn a_gather_borrows_space_while_a_live_minion_frees_its_blocks() {
+        let (mut jobs, hour) = (Jobs::default(), Duration::from_secs(3600));
+        let visit = Visit {
+            stretch: Stretch::around(InodeId(7), 0),
+            seen: 0,
+            is_last: false,
         };
+        jobs.begin_compaction(BlockId(8), compaction(vec![(visit, true)]));
+        jobs.end_compaction(BlockId(8), Duration::ZERO);
+        jobs.begin_compaction(BlockId(9), compaction(Vec::new()));
+        jobs.review_returning(&[BY], hour);
+        assert!(jobs.borrows_space());
+        jobs.end_compaction(BlockId(9), hour);
+        jobs.orders.issue(BY, OLD, Task::Drop { placement: 0 });
+        jobs.review_returning(&[BY], 2 * hour);
+        assert!(jobs.borrows_space());
+        jobs.review_returning(&[], 2 * hour + RETURN_PAUSE);
+        assert!(!jobs.borrows_space());
+    }
+
+    #[test]
+    fn a_compaction_passes_its_stages_and_cools_down_after_a_failure() {
+        let (old, new, by) = (OLD, BlockId(9), BY);
+        let (mut jobs, compaction) = (Jobs::default(), compaction(Vec::new()));
         let now = Duration::from_secs(1);
         assert!(jobs.may_compact(old, now) && !jobs.is_compacting(by));
         jobs.begin_compaction(new, compaction.clone());

@@ -29,8 +29,8 @@ pub struct Jobs {
     pub orders: OrderQueue,
     /// The re-replication totals so far.
     pub replicated: Replicated,
-    /// The time at which the last gather ended.
-    pub(super) gathered: Option<Duration>,
+    /// The blocks in which ended gathers may have left garbage, each with the time of the last work on it.
+    pub(super) returning: BTreeMap<BlockId, Duration>,
     /// The recent re-replication rate.
     pub rate: Rate,
 }

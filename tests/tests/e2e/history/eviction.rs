@@ -118,12 +118,13 @@ mod as_root {
             ..Shape::default()
         });
         cluster.announce(logs::DISK_FULL);
-        let (image, mut bytes) = (cluster.path().join("image"), vec![1; 48 << 20]);
+        let (image, mut bytes) = (cluster.path().join("image"), vec![1; 62 << 20]);
         fs::write(&image, &bytes).expect("fits");
         let file = fs::File::options().write(true).open(&image).expect("opens");
-        for at in (0..2100).map(|n| n * 20_480) {
-            bytes[at..at + 4096].fill(2);
-            file.write_all_at(&bytes[at..at + 4096], at as u64)
+        // The overwritten bytes are too few for a write to wait for them.
+        for at in (0..2100).map(|n| n * 30_720) {
+            bytes[at..at + 512].fill(2);
+            file.write_all_at(&bytes[at..at + 512], at as u64)
                 .expect("fits");
         }
         file.sync_all().expect("is synced");
