@@ -298,6 +298,7 @@ impl Dfs {
 
     /// Sets attributes, size included, after all earlier writes.
     pub async fn setattr(&self, inode: InodeId, set: SetAttr) -> Result<Attr, Error> {
+        let _altering = self.core.attrs.altering(inode);
         if set.atime.is_some() {
             self.core.attrs.accesses.forget(inode);
         }

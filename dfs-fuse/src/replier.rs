@@ -180,8 +180,11 @@ impl Replier {
         (other_parent, other_name): (InodeId, Option<&Name>),
     ) {
         let cache_grant = self.dfs.cache_grant();
-        let other = other_name.is_none_or(|name| cache_grant.name(other_parent, name).is_some());
-        if !other || cache_grant.name(parent, name).is_none() {
+        let is_kept = |parent, name| {
+            let kept = cache_grant.name(parent, name);
+            kept.is_some_and(|kept| !kept.name_for.is_zero())
+        };
+        if other_name.is_some_and(|name| !is_kept(other_parent, name)) || !is_kept(parent, name) {
             self.invalidator.name(parent, name);
             if let Some(name) = other_name {
                 self.invalidator.name(other_parent, name);

@@ -124,6 +124,11 @@ impl Root {
         kind: AclKind,
     ) -> Result<Option<FoundAcl>, Error> {
         let work = async {
+            if kind == AclKind::Access
+                && let Some(found) = self.dfs.hot_acl(inode).await
+            {
+                return Ok(found);
+            }
             match self.dfs.getattr_of_open(inode).await?.acls.has(kind) {
                 true => self.dfs.acl(inode, kind).await,
                 false => Ok(None),

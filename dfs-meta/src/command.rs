@@ -73,6 +73,8 @@ pub enum Grant {
     Deferring(InodeId),
     /// The fresh inode ids for `LeaseIds`.
     Ids(Range<u64>),
+    /// The `Rename` opens this regular file, if it moves it. Needs format level 13.
+    Open(InodeId),
 }
 
 /// An operation on the tables.

@@ -18,11 +18,11 @@ use crate::{
     },
 };
 use dfs_proto::{
-    attr::AclKind,
+    attr::{AclKind, FileKind},
     change::{Change, Changed, RenameMode},
     error::FsError,
     id::{InodeId, SessionId},
-    session::LockOwner,
+    session::{LockOwner, acquire::Intent},
     time::Timestamp,
 };
 
@@ -206,6 +206,11 @@ fn rename(
     if let RenameMode::Whiteout { caller, .. } = *mode {
         let whiteout = (session, granted_inode(grant)?, caller);
         rename::white_out(txn, now, whiteout, from, &mut renamed)?;
+    }
+    if let (Grant::Open(file), Changed::Renamed { attr, .. }) = (grant, &renamed)
+        && (attr.inode, attr.kind) == (*file, FileKind::File)
+    {
+        open::hold_all(txn, session, Intent::Read, &[*file])?;
     }
     Ok(renamed)
 }

@@ -33,6 +33,15 @@ pub struct View {
     pub content: Content,
 }
 
+/// The part of a directory that a permission check reads.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Permissions {
+    /// The owner, the group and the mode.
+    pub ownership: (u32, u32, u16),
+    /// The access ACL, encoded as an extended attribute.
+    pub acl: Option<Bytes>,
+}
+
 /// A file's inline bytes, or the location of its bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Content {

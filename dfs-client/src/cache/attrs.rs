@@ -6,6 +6,8 @@
 //!
 //! The predicted result of a deferred change outranks all replies until its batch is applied.
 
+mod hot;
+
 use super::{
     accesses::Accesses, evicted::Evicted, names::Names, recalls::Recalls, reused::ReusedIds,
     shared_memory::SharedMemory,
@@ -56,6 +58,8 @@ struct Named {
     /// The unapplied change that `inode` predicts, or 0.
     deferred: u64,
     stamp: Option<u64>,
+    /// Whether the stamp is that of the file's lease, and not the directory's.
+    is_of_file: bool,
     at: Duration,
 }
 
@@ -82,6 +86,7 @@ pub(crate) struct Attrs {
     whole: Recalls,
     /// Recalls of write leases on files that are not open yet.
     claims: Recalls,
+    permitted: hot::Permitted,
     /// Pending access-time updates.
     pub(crate) accesses: Accesses,
     pub(crate) shared_memory: SharedMemory,
@@ -106,6 +111,7 @@ impl Attrs {
             recalls: Recalls::default(),
             whole: Recalls::default(),
             claims: Recalls::default(),
+            permitted: hot::Permitted::new(),
             accesses: Accesses::default(),
             reused: ReusedIds::default(),
             shared_memory: SharedMemory::new(),
@@ -415,7 +421,7 @@ impl Attrs {
         Some(Reopened { keep_pages, moved })
     }
 
-    /// Resolves a name and returns its remaining validity. Returns `None` on a miss; the inner
+    /// Resolves a name, and returns how long the cache holder may use it. Returns `None` on a miss; the inner
     /// `None` is a negative entry.
     pub(crate) fn name(
         &self,
@@ -423,11 +429,16 @@ impl Attrs {
         name: &Name,
         now: Duration,
     ) -> Option<(Option<InodeId>, Duration)> {
-        let mut names = self.names.lock();
-        let named = names.get(&(parent, name.clone()))?;
+        let named = *self.names.lock().get(&(parent, name.clone()))?;
         let whole = named.stamp.filter(|stamp| self.whole.keeps(parent, *stamp));
         let left = self.left(whole, named.at, now)?;
-        Some((named.inode, left))
+        match named.inode.filter(|_| named.is_of_file) {
+            Some(file) => Some((
+                Some(file),
+                left.min(self.bound_for((parent, file), whole?, now)?),
+            )),
+            None => Some((named.inode, left)),
+        }
     }
 
     /// Returns the inode that a name last resolved to, even if stale.
@@ -463,6 +474,7 @@ impl Attrs {
             index: source.index,
             deferred: source.deferred,
             stamp: source.stamp.filter(keeps),
+            is_of_file: false,
             at: now,
         };
         let gone = names.put(key, named);
@@ -527,12 +539,13 @@ impl Attrs {
         for name in &recall.names {
             self.forget_name(recall.inode, name);
         }
+        let was_permitted = self.permitted.forget(recall.inode);
         let mut inodes = self.inodes.lock();
         let known = inodes.peek_mut(&recall.inode)?;
         known.stamp = None;
         known.parent = None;
         let alone = !recall.content && !recall.whole && recall.names.is_empty();
-        known.granted.take_if(|_| alone)
+        known.granted.take_if(|_| alone || was_permitted)
     }
 
     /// Records a recall of the write lease on a file that is not open yet.

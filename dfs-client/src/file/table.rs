@@ -67,7 +67,7 @@ pub(crate) struct Table {
 /// another writes at its old end.
 pub(crate) struct Opening {
     table: Arc<Table>,
-    inode: InodeId,
+    pub(crate) inode: InodeId,
 }
 
 impl Drop for Opening {
@@ -131,6 +131,15 @@ impl Table {
     /// As [`Table::hold`], but only for a file that is held now.
     pub(crate) fn try_hold(&self, inode: InodeId) -> Option<(Arc<File>, u64)> {
         add_handle(&mut self.files.lock(), inode)
+    }
+
+    /// Returns the right to open a file that is neither held nor in a request.
+    pub(crate) fn try_begin_open(self: &Arc<Self>, inode: InodeId) -> Option<Opening> {
+        let is_free = self.files.lock().begin_first_open(inode);
+        is_free.then(|| Opening {
+            table: self.clone(),
+            inode,
+        })
     }
 
     /// Adds a handle to a file that the master has just opened.

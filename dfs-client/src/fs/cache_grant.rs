@@ -73,6 +73,17 @@ impl Dfs {
         self.core.rewrites.lock().may_shrink(file, self.now())
     }
 
+    /// Returns the access ACL of a directory that has no lease, or `None` for its absence. The outer
+    /// `None` means that [`Dfs::getattr`] and [`Dfs::acl`] must answer.
+    pub async fn hot_acl(&self, inode: InodeId) -> Option<Option<FoundAcl>> {
+        let (permissions, source) = self.hot_permissions(inode).await?;
+        Some(permissions.acl.map(|bytes| FoundAcl {
+            bytes,
+            inode,
+            source,
+        }))
+    }
+
     /// Fetches an access-control list that the inode's attributes announce. Returns `None` if it
     /// has been removed since.
     pub async fn acl(&self, inode: InodeId, kind: AclKind) -> Result<Option<FoundAcl>, Error> {
@@ -142,8 +153,11 @@ impl CacheGrant<'_> {
 
     /// Whether the absence of this access-control list may be cached.
     pub fn has_no_acl(&self, inode: InodeId, kind: AclKind) -> bool {
-        let known = self.attr(inode);
-        known.is_some_and(|(attr, _)| !attr.acls.has(kind))
+        if let Some((attr, _)) = self.attr(inode) {
+            return !attr.acls.has(kind);
+        }
+        let known = self.dfs.core.attrs.permissions(inode, self.now);
+        kind == AclKind::Access && known.is_some_and(|(known, ..)| known.acl.is_none())
     }
 
     /// Whether an access-control list may be cached.
@@ -194,12 +208,28 @@ impl CacheGrant<'_> {
         let same = |known: &Kept| known.attr.as_ref().map(|attr| attr.inode) == inode;
         known.filter(same).unwrap_or_else(|| {
             let attr = answered.map(|attr| self.attr_or(attr));
+            let name_for = attr
+                .as_ref()
+                .and_then(|(attr, _)| self.hot_name(parent, name, attr));
             Kept {
                 attr_for: attr.as_ref().map_or(Duration::ZERO, |(_, left)| *left),
                 attr: attr.map(|(attr, _)| attr),
-                name_for: Duration::ZERO,
+                name_for: name_for.unwrap_or_default(),
             }
         })
+    }
+
+    /// The lifetime of a hot directory's name. The kernel also takes the owner from a lookup.
+    fn hot_name(&self, parent: InodeId, name: &Name, attr: &Attr) -> Option<Duration> {
+        let attrs = &self.dfs.core.attrs;
+        let (known, _, owner_for) = attrs.permissions(attr.inode, self.now)?;
+        let (named, name_for) = attrs.name(parent, name, self.now)?;
+        (named == Some(attr.inode) && known.ownership == (attr.uid, attr.gid, attr.mode)).then(
+            || {
+                attrs.note_granted(attr.inode, parent, name);
+                self.limit(name_for.min(owner_for))
+            },
+        )
     }
 }
 

@@ -1,5 +1,6 @@
 //! Namespace operations: lookup, link and unlink.
 
+mod hot;
 mod make;
 mod prefetch;
 mod rename;
@@ -85,6 +86,7 @@ impl Dfs {
             return answer;
         }
         let master = &self.core.master;
+        let above = self.core.attrs.lease_of(parent, self.now());
         let asked = loop {
             let revision = master.backlog.revision();
             let asked = ask!(master, "a lookup", lookup(parent, name)).await;
@@ -115,6 +117,12 @@ impl Dfs {
         let found = self.learn(found, source);
         attrs.learn_place(found.inode, parent, name);
         attrs.learn_parent(found.inode, parent);
+        if let (None, Some((stamp, at))) = (source.stamp, above)
+            && self.hot_permissions(found.inode).await.is_some()
+        {
+            let stamp = Some(stamp);
+            attrs.learn_name(parent, name, named, Source { stamp, ..source }, at);
+        }
         if source.stamp.is_some() {
             self.prefetch_after_miss(parent, found.inode);
         }

@@ -31,6 +31,9 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
         | Call::Getattr { session, .. }
         | Call::View { session, .. }
         | Call::Readdir { session, .. }
+        | Call::Readlink { session, .. }
+        | Call::Getxattr { session, .. }
+        | Call::Listxattr { session, .. }
         | Call::Survey { session, .. }
         | Call::Past { session, .. }
             if leader.sessions.table.lock().checks_replies(*session) =>
@@ -42,6 +45,9 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
                         | To::Getattr(Ok(_))
                         | To::View(Ok(_))
                         | To::Readdir(Ok(_))
+                        | To::Readlink(Ok(_))
+                        | To::Getxattr(Ok(_))
+                        | To::Listxattr(Ok(_))
                         | To::Survey(Ok(_))
                         | To::Past(Ok(_))
                 )
@@ -53,7 +59,10 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
         _ => Proof::AfterReply(|reply| {
             matches!(
                 reply,
-                To::Change(Ok(_)) | To::Batch(Ok(_)) | To::Acquire(Ok(_))
+                To::Change(Ok(_))
+                    | To::RenameAndOpen(Ok(_))
+                    | To::Batch(Ok(_))
+                    | To::Acquire(Ok(_))
             )
         }),
     }

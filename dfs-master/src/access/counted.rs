@@ -8,7 +8,9 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
     use MasterRequest as Asked;
     Some(match asked {
         Asked::OpenSession { .. } | Asked::Statfs { .. } | Asked::SquashesRoot {} => return None,
-        Asked::Change { ticket, change } => (ticket.session, verb(change)),
+        Asked::Change { ticket, change } | Asked::RenameAndOpen { ticket, change, .. } => {
+            (ticket.session, verb(change))
+        }
         Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
         Asked::Late { session, .. } => (*session, Verb::Batch),
         Asked::Acquire { ticket, .. } => (ticket.session, Verb::Acquire),
@@ -35,7 +37,9 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::Unsynced { session, .. } => (*session, Verb::Unsynced),
         Asked::Readdir { session, .. } => (*session, Verb::Readdir),
         Asked::Readlink { session, .. } => (*session, Verb::Readlink),
-        Asked::Getxattr { session, .. } => (*session, Verb::Getxattr),
+        Asked::Getxattr { session, .. } | Asked::Permissions { session, .. } => {
+            (*session, Verb::Getxattr)
+        }
         Asked::Listxattr { session, .. } => (*session, Verb::Listxattr),
         Asked::ReportBad { session, .. } => (*session, Verb::ReportBad),
         Asked::TestLock { session, .. } => (*session, Verb::TestLock),

@@ -13,7 +13,11 @@ use crate::{
 use dfs_meta::{
     command::{Act, Grant, Outcome},
     reader::Wants,
-    tables::{rows::TrashRow, txn::Rows},
+    tables::{
+        level::{self, Level},
+        rows::TrashRow,
+        txn::Rows,
+    },
 };
 use dfs_proto::{
     attr::FileKind,
@@ -44,7 +48,7 @@ impl Leader {
         gone: CancellationToken,
     ) -> Result<Logged<Changed>, FsError> {
         let Change::OpenNamed { parent, name } = change else {
-            return self.apply_change(ticket, change, gone).await;
+            return self.apply_change(ticket, (change, None), gone).await;
         };
         let opening = Box::pin(async {
             let change = match self.reader.lookup(parent, &name).map(|found| found.answer) {
@@ -57,17 +61,18 @@ impl Leader {
                 },
                 other => return other.and(Err(FsError::NotPermitted)),
             };
-            self.apply_change(ticket, change, gone).await
+            self.apply_change(ticket, (change, None), gone).await
         });
         self.sessions
             .with_name(ticket.session, (parent, name.clone()), opening)
             .await
     }
 
-    async fn apply_change(
+    /// Like [`Leader::change`]. A rename comes with the file that it may open.
+    pub(super) async fn apply_change(
         &self,
         ticket: Ticket,
-        change: Change,
+        (change, file): (Change, Option<InodeId>),
         gone: CancellationToken,
     ) -> Result<Logged<Changed>, FsError> {
         let session = ticket.session;
@@ -79,7 +84,7 @@ impl Leader {
         let _pinned = footprint.read_lease.map(|file| self.sessions.pin([file]));
         let attempt = self.sessions.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);
-        let grant = self.complete(ticket, &change, footprint.target).await?;
+        let grant = self.complete(ticket, &change, &footprint, file).await?;
         let (new, deferring) = created(&grant);
         let opens = match footprint.read_lease {
             Some(inode) => self.lease_opened(session, inode).await?,
@@ -272,9 +277,10 @@ impl Leader {
         &self,
         ticket: Ticket,
         change: &Change,
-        target: Target<'_>,
+        footprint: &Footprint<'_>,
+        opened: Option<InodeId>,
     ) -> Result<Grant, FsError> {
-        if let Target::New { directory } = target {
+        if let Target::New { directory } = footprint.target {
             let inode = InodeId(self.new_inodes(1).await?.start);
             return Ok(match change {
                 Change::Make { parent, .. }
@@ -289,6 +295,12 @@ impl Leader {
             _ if change.leaves_whiteout() => {
                 self.require_all(self.reader.view_tables().has::<TrashRow>(())?, TRASH_LEVEL)?;
                 Grant::Inode(InodeId(self.new_inodes(1).await?.start))
+            }
+            Change::Rename { .. }
+                if let Some(file) = opened
+                    && level::has(&self.reader.view_tables(), Level::OPENING_RENAME)? =>
+            {
+                Grant::Open(file)
             }
             Change::LeaseIds => Grant::Ids(self.new_inodes(LEASED_IDS_MAX).await?),
             // A retry already has its block, even if placement would now fail.

@@ -1,11 +1,7 @@
 //! The master's RPC service for clients: sessions, events, metadata reads and changes.
 
 use super::{caller::MasterService, preload::HOLDINGS_MAX};
-use crate::{
-    leadership::MACHINES_LEVEL,
-    minions::limits,
-    sessions::{ReadLease, locks},
-};
+use crate::{leadership::MACHINES_LEVEL, minions::limits, sessions::locks};
 use bytes::Bytes;
 use dfs_host::task;
 use dfs_meta::{
@@ -23,7 +19,7 @@ use dfs_proto::{
     extent::FileRange,
     id::{BlockId, InodeId, SessionId},
     name::Name,
-    service::{Master, PastAnswer, PastRequest},
+    service::{Master, PastAnswer, PastRequest, Taken},
     session::{
         BadReplica, Events, Holdings, LockHeld, LockWish, SessionGrant, SessionHello,
         acquire::{Acquired, Acquisition},
@@ -32,16 +28,12 @@ use dfs_proto::{
         space::{SpaceGrant, SpaceRequest},
         watch::{Notices, Watch},
     },
-    view::{Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Listing, Space, View},
+    view::{Cookie, Layout, Listing, Permissions, Space, View},
 };
-use parking_lot::Mutex;
 use std::time::Duration;
 use tarpc::context::Context;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
-
-/// Maximum attempts of a listing whose files have active writers.
-const SHARE_ROUNDS: u32 = 3;
 
 fn unfinished(error: JoinError) -> FsError {
     FsError::Unavailable(format!("a change was not finished: {error}"))
@@ -263,6 +255,20 @@ impl Master for MasterService {
         changing.await.map_err(unfinished)?
     }
 
+    async fn rename_and_open(
+        self,
+        _: Context,
+        ticket: Ticket,
+        change: Change,
+        file: InodeId,
+    ) -> Result<(Logged<Changed>, Taken), FsError> {
+        self.check(ticket.session).await?;
+        let gone = CancellationToken::new();
+        let _until_this_ends = gone.clone().drop_guard();
+        let taking = task::spawn(async move { self.take(ticket, change, file, gone).await });
+        taking.await.map_err(unfinished)?
+    }
+
     async fn batch(
         self,
         _: Context,
@@ -453,54 +459,16 @@ impl Master for MasterService {
         limit: u32,
         attrs: bool,
     ) -> Result<Logged<Listing>, FsError> {
-        let limit = limit.min(ENTRIES_PER_ANSWER_MAX);
-        self.check(session).await?;
-        let leader = &self.leader;
-        let may_lease = leader.sessions.has_confirmed(session);
-        if !may_lease {
-            // No lease reveals a writer of an earlier epoch, so wait for its commit.
-            leader
-                .sessions
-                .read(session, None, |_| Ok(()), |()| [inode])
-                .await?;
-        }
-        // The rounds are bounded: if writers continue, the listing is returned without a lease.
-        let mut rounds = 0;
-        loop {
-            let unconfirmed = leader.sessions.unflushed();
-            let written = Mutex::new(Vec::new());
-            let lease = |part: &Listing| {
-                let entries = part.entries.iter().filter(|_| attrs);
-                let inodes = entries.map(|entry| entry.inode).chain([inode]);
-                let lease = match may_lease {
-                    true => leader.sessions.grant_read_leases(session, inodes, None),
-                    false => ReadLease::Written(leader.sessions.written(session, inodes)),
-                };
-                match lease {
-                    ReadLease::Granted => true,
-                    ReadLease::Written(inodes) => {
-                        written.lock().extend(inodes);
-                        false
-                    }
-                    ReadLease::Denied | ReadLease::Changing => false,
-                }
-            };
-            let listing = leader.reader.readdir(inode, after, limit, attrs, lease)?;
-            let listed = listing.answer.entries.iter().filter(|_| attrs && may_lease);
-            if leader
-                .sessions
-                .may_have_inherited_writes(&unconfirmed, listed.map(|entry| entry.inode))?
-            {
-                unconfirmed.changes().await;
-                continue;
-            }
-            let written = written.into_inner();
-            rounds += 1;
-            if written.is_empty() || rounds == SHARE_ROUNDS {
-                return self.reveal(session, Ok(listing));
-            }
-            leader.sessions.share(session, &written).await;
-        }
+        self.list(session, inode, (after, limit), attrs).await
+    }
+
+    async fn permissions(
+        self,
+        _: Context,
+        session: SessionId,
+        inode: InodeId,
+    ) -> Result<Logged<Permissions>, FsError> {
+        self.lease_permissions(session, inode).await
     }
 
     async fn readlink(

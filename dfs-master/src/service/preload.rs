@@ -67,7 +67,6 @@ pub(crate) async fn preloaded(leadership: &Leadership, request: Call) -> Result<
 
 /// Reads the rows that the request's handler and command will read.
 fn load(reader: &Reader, request: &Call, now: Timestamp) -> Result<(), FsError> {
-    let rehearse = |act| paged::rehearse(reader, &Command { now, act });
     match request {
         Call::Lookup { parent, name, .. } => _ = reader.lookup(*parent, name)?,
         Call::Change {
@@ -117,11 +116,36 @@ fn load(reader: &Reader, request: &Call, now: Timestamp) -> Result<(), FsError> 
             reader.load_inodes(reader.opens(*session, *after, HOLDINGS_MAX)?)?
         }
         Call::Late { late, .. } => reader.load_inodes(late.steps.iter().flat_map(Step::inodes))?,
-        Call::Change { ticket, change } => rehearse(Act::Change {
-            ticket: *ticket,
+        Call::Permissions { inode, .. } => {
+            _ = super::hot::permissions(&reader.view_tables(), *inode)?
+        }
+        _ => load_change(reader, request, now)?,
+    }
+    Ok(())
+}
+
+/// Rehearses the command of a request, if it has one.
+fn load_change(reader: &Reader, request: &Call, now: Timestamp) -> Result<(), FsError> {
+    let rehearse = |act| paged::rehearse(reader, &Command { now, act });
+    let rehearse_change = |&ticket, change: &Change, grant| {
+        rehearse(Act::Change {
+            ticket,
             change: change.clone(),
-            grant: Grant::Inode(UNUSED_INODE),
-        }),
+            grant,
+        })
+    };
+    match request {
+        Call::RenameAndOpen {
+            ticket,
+            change,
+            file,
+        } => {
+            rehearse_change(ticket, change, Grant::Open(*file));
+            reader.view(*file)?;
+        }
+        Call::Change { ticket, change } => {
+            rehearse_change(ticket, change, Grant::Inode(UNUSED_INODE))
+        }
         Call::Batch { ticket, changes } if changes.len() <= BATCH_CHANGES_MAX => {
             rehearse(Act::Batch(*ticket, changes.clone()))
         }

@@ -13,6 +13,7 @@
 //!   later recalls.
 //!
 //! A contended directory is *hot* for a while: it is not leased, so its changes need no recalls.
+//! Only its `permissions` are.
 //!
 //! A session may take the **write lease** if its own change leaves it as a file's only holder.
 //! Other sessions get no reply about the file until the writer has *shared*, that is, committed its
@@ -21,6 +22,8 @@
 //! or acquires.
 
 mod acquire;
+mod permissions;
+mod sweep;
 mod withheld;
 
 use super::holders::{Holders, SHARDS, shard_of};
@@ -46,8 +49,6 @@ const WHOLE_EVERY: u8 = 64;
 const HEAT_TIME: Duration = Duration::from_secs(2);
 const HEAT_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long the counts of a directory's recalls outlast the last one.
-const COUNTED_FOR: Duration = Duration::from_secs(60);
 /// The owner of changes whose reply goes to no session.
 pub(super) const NO_SESSION: SessionId = SessionId(0);
 
@@ -60,6 +61,8 @@ pub struct AffectedInode {
     pub directory: bool,
     /// The names that change in it.
     pub names: Vec<Name>,
+    /// Whether the change concerns only those names, and not the directory itself.
+    pub only_names: bool,
     /// Whether the bytes of the file change.
     pub content: bool,
 }
@@ -84,6 +87,8 @@ pub struct Begun {
     /// Each marked inode, its generation, and whether its leases end entirely. The generation is
     /// `None` if another session's change was in progress and may be applied after this one.
     marks: Vec<(InodeId, Option<u64>, bool)>,
+    /// The marked directories whose permissions or own names may change.
+    altered: Vec<InodeId>,
     /// The recalls to complete before the change is applied.
     pub recalls: Vec<(SessionId, Recall)>,
     /// Whether a pending change has recalled this session. If this change responds to that recall,
@@ -121,6 +126,8 @@ struct Held {
     recalled_from: Vec<(SessionId, Option<u64>)>,
     /// The sessions whose changes are under way, once for each.
     changers: Vec<SessionId>,
+    /// The number of those changes that may alter a directory's permissions.
+    alterations: u32,
     /// Sessions that remain holders after these changes (see `withheld`).
     withholders: Vec<SessionId>,
     last_changer: Option<SessionId>,
@@ -141,6 +148,8 @@ pub struct Leases {
     shards: Vec<HashMap<InodeId, Held>>,
     swept: usize,
     readers: Holders,
+    /// The holders of leases on only the permissions of directories.
+    permitted: Holders,
     /// Names locked by pending changes, one change per name.
     names: BTreeSet<(InodeId, Name)>,
     /// The number of the last write lease.
@@ -154,6 +163,7 @@ impl Leases {
             shards: (0..SHARDS).map(|_| HashMap::new()).collect(),
             swept: 0,
             readers: Holders::new(),
+            permitted: Holders::new(),
             names: BTreeSet::new(),
             claimed: epoch << COUNTER_BITS,
         }
@@ -298,8 +308,8 @@ impl Leases {
         });
     }
 
-    /// The sessions that hold leases on an inode. A writer's read lease does not age.
-    pub fn holders(&self, inode: InodeId) -> Vec<SessionId> {
+    /// The sessions that hold leases on all of an inode. A writer's read lease does not age.
+    fn whole_holders(&self, inode: InodeId) -> Vec<SessionId> {
         let writer = self
             .held(inode)
             .and_then(|held| held.writer)
@@ -355,19 +365,15 @@ impl Leases {
         now: Duration,
     ) -> Begun {
         let mut marks = Vec::with_capacity(affected.len());
-        let mut recalls = Vec::new();
-        let mut answers = false;
-        let mut writers = Vec::new();
-        for AffectedInode {
-            inode,
-            directory,
-            names,
-            content,
-        } in affected
-        {
-            self.readers
-                .release(inode, |_, granted| now > granted + LEASE_RECALLED_FOR);
-            let mut others = self.holders(inode);
+        let (mut recalls, mut writers, mut answers) = (Vec::new(), Vec::new(), false);
+        let altered = self.begin_alterations(&affected);
+        for one in affected {
+            let (inode, directory, content) = (one.inode, one.directory, one.content);
+            self.release(inode, |_, granted| now > granted + LEASE_RECALLED_FOR);
+            let mut others = match one.only_names {
+                true => self.whole_holders(inode),
+                false => self.holders(inode),
+            };
             let holds = others.contains(&session);
             others.retain(|one| *one != session);
             let held = self.shard(inode).entry(inode).or_default();
@@ -389,7 +395,7 @@ impl Leases {
             let whole = directory && (is_due || is_hot);
             let recall = Recall {
                 inode,
-                names,
+                names: one.names,
                 whole,
                 content,
                 writes: None,
@@ -408,6 +414,7 @@ impl Leases {
         Begun {
             session,
             marks,
+            altered,
             recalls,
             answers,
             writers,
@@ -454,6 +461,7 @@ impl Leases {
     pub fn end(&mut self, begun: &Begun, replied: bool, now: Duration) -> bool {
         let session = begun.session;
         let mut all = replied;
+        self.end_alterations(begun);
         for (inode, generation, whole) in &begun.marks {
             let shard = &mut self.shards[shard_of(*inode)];
             let Some(held) = shard.get_mut(inode) else {
@@ -555,26 +563,6 @@ impl Leases {
             }
             None => self.claim(session, inode),
         }
-    }
-
-    /// Advances to the next shard and returns all sessions that may hold leases there.
-    pub fn holders_to_sweep(&mut self) -> BTreeSet<SessionId> {
-        self.swept = (self.swept + 1) % SHARDS;
-        let held = self.shards[self.swept].values();
-        let writers = held.filter_map(|held| Some(held.writer?.session));
-        writers.chain(self.readers.sessions()).collect()
-    }
-
-    /// Drops the current shard's expired leases and those of ended sessions.
-    pub fn sweep(&mut self, now: Duration, is_open: impl Fn(SessionId) -> bool) {
-        self.readers.sweep(self.swept, now, &is_open);
-        self.shards[self.swept].retain(|_, held| {
-            held.writer = held.writer.filter(|writer| is_open(writer.session));
-            if now > held.recalled + COUNTED_FOR {
-                held.quick_recalls = 0;
-            }
-            !held.is_idle()
-        });
     }
 }
 

@@ -22,6 +22,7 @@ fn file() -> Vec<AffectedInode> {
         inode: FILE,
         directory: false,
         names: Vec::new(),
+        only_names: false,
         content: true,
     }]
 }
@@ -35,8 +36,26 @@ fn entry(text: &str) -> Vec<AffectedInode> {
         inode: DIR,
         directory: true,
         names: vec![name(text)],
+        only_names: true,
         content: false,
     }]
+}
+
+#[test]
+fn leased_permissions_outlast_only_changes_of_entries() {
+    let mut leases = Leases::of(0);
+    let create = leases.begin(A, entry("a"), at(0));
+    assert!(leases.grant_permissions(B, DIR, at(0)));
+    leases.end(&create, true, at(0));
+    let create = leases.begin(A, entry("b"), at(0));
+    assert!(create.recalls.is_empty() && leases.end(&create, true, at(0)));
+    assert_eq!(leases.claim(A, DIR), None);
+    let mut chmod = entry("c");
+    chmod[0].only_names = false;
+    let chmod = leases.begin(A, chmod, at(0));
+    assert!(chmod.recalls.len() == 1 && !leases.grant_permissions(B, DIR, at(0)));
+    leases.end(&chmod, true, at(0));
+    assert!(leases.claim(A, DIR).is_some() && !leases.grant_permissions(B, DIR, at(0)));
 }
 
 #[test]
@@ -484,6 +503,7 @@ proptest! {
                 }
                 Step::Begin(session, inode) => {
                     let affected = vec![AffectedInode {
+only_names: false,
                         inode: InodeId(inode),
                         directory: inode == 0,
                         names: Vec::new(),

@@ -161,6 +161,7 @@ impl Sessions {
                     inode,
                     directory,
                     names: Vec::new(),
+                    only_names: false,
                     content: !directory,
                 }
             });
@@ -358,6 +359,7 @@ impl Sessions {
                     inode,
                     directory,
                     names: Vec::new(),
+                    only_names: false,
                     content,
                 });
             }
@@ -395,6 +397,7 @@ fn directories_of(names: &[(InodeId, Name)]) -> Vec<AffectedInode> {
                 inode: *directory,
                 directory: true,
                 names: vec![name.clone()],
+                only_names: true,
                 content: false,
             }),
         }

@@ -321,6 +321,7 @@ impl Sessions {
             inode,
             directory: false,
             names: Vec::new(),
+            only_names: false,
             content: true,
         };
         let begun = self.begin(session, vec![affected], false).await;

@@ -32,8 +32,10 @@ impl Level {
     pub const SILENCE: Level = Level(12);
     /// A conflict copy takes any number of extents.
     pub const WHOLE_CONFLICTS: Level = Level(12);
+    /// A rename can open its file.
+    pub const OPENING_RENAME: Level = Level(13);
     /// The level of this build.
-    pub const LATEST: Level = Level(12);
+    pub const LATEST: Level = Level(13);
 }
 
 row!(Level, "format level", (): () => Key::Counter(Counter::Level));

@@ -19,10 +19,14 @@ use crate::{
         space::{SpaceGrant, SpaceRequest},
         watch::{Notices, Watch},
     },
-    view::{Cookie, Layout, Listing, Space, View},
+    view::{Cookie, Layout, Listing, Permissions, Space, View},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+/// The view of a file that a rename has opened, or `None` if it has opened none. After an error the
+/// file is open too. A lease also covers the file's new name.
+pub type Taken = Option<Result<Logged<View>, FsError>>;
 
 /// The calls that a client makes to the master.
 ///
@@ -176,8 +180,8 @@ pub trait Master {
     /// delivered once and durably, however many sessions send it. Needs revision 5.
     async fn late(session: SessionId, late: Late) -> Result<Option<SetAside>, FsError>;
 
-    /// Returns once a majority has confirmed this leader, which then answers the session's `lookup`,
-    /// `getattr`, `view` and `readdir` without that wait. The session promises to repeat this call
+    /// Returns once a majority has confirmed this leader, which then answers the session's queries
+    /// of names, attributes and contents without that wait. The session promises to repeat this call
     /// before it uses such a reply that its lease does not cover (M1). Needs revision 7.
     async fn confirm(session: SessionId) -> Result<(), FsError>;
 
@@ -208,4 +212,18 @@ pub trait Master {
 
     /// Replaces the busiest users of the session's mount. Needs revision 13.
     async fn report_users(session: SessionId, users: Users) -> Result<(), FsError>;
+
+    /// The permissions of a directory. Their lease outlasts changes of its entries, and ends with any
+    /// recall of the directory. Needs revision 15.
+    async fn permissions(
+        session: SessionId,
+        inode: InodeId,
+    ) -> Result<Logged<Permissions>, FsError>;
+
+    /// Like `change` for a rename, which may also open `file` if it moves that one. Needs revision 15.
+    async fn rename_and_open(
+        ticket: Ticket,
+        change: Change,
+        file: InodeId,
+    ) -> Result<(Logged<Changed>, Taken), FsError>;
 }

@@ -60,7 +60,7 @@ pub use locator::{
 pub use machines::{
     ClusterEvent, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances, Leave, MachineStatus, Presence, Reach,
 };
-pub use master::{Master, MasterClient, MasterRequest, MasterResponse};
+pub use master::{Master, MasterClient, MasterRequest, MasterResponse, Taken};
 pub use minion::{
     Append, Appended, BackgroundBytes, BlockBytes, DiskChange, DiskRefusal, GivenUp,
     HELD_PER_ANSWER_MAX, Look, Looked, RANGES_MAX,

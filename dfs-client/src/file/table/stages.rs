@@ -153,6 +153,11 @@ impl<F> Stages<F> {
         })
     }
 
+    /// Like [`Stages::begin_open`], for an open that may not happen. It must not replace an unreported close.
+    pub(super) fn begin_first_open(&mut self, inode: InodeId) -> bool {
+        self.edit(inode, |entry| entry.held.is_none()) && self.begin_open(inode)
+    }
+
     /// Ends an open or a close. A failed close returns its file.
     pub(super) fn end_request(&mut self, inode: InodeId, unreported: Option<F>) {
         let (stage, deadline) = (Stage::Unreported, Duration::ZERO);

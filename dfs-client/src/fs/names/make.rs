@@ -38,6 +38,13 @@ impl Dfs {
             let (attr, mut source) = self.made(parent, name, made)?;
             // A write lease includes the file's read lease, even if the directory gets none.
             source.stamp = source.stamp.or(writes.and(Some(stamp)));
+            if source.deferred == 0 {
+                (self.core.attrs).bind_name(
+                    (parent, name),
+                    (attr.inode, source.index),
+                    source.stamp,
+                );
+            }
             let created = self.open_created(session, attr, source, writes)?;
             self.core.attrs.learn_place(created.0.inode, parent, name);
             Ok(created)

@@ -47,7 +47,7 @@ impl Dfs {
         };
         let learn = |renamed| self.renamed((parent, name), (new_parent, new_name), mode, renamed);
         if self
-            .defer(parent, &change, |_, reply| learn(Ok(reply)))
+            .defer(parent, &change, |_, reply| learn(Ok((reply, None))))
             .await?
             .is_some()
         {
@@ -63,7 +63,7 @@ impl Dfs {
                 self.check_complete(&self.lookup(parent, name).await?)
                     .await?;
             }
-            match self.core.master.change(&session, change.clone()).await {
+            match self.send_rename(&session, &change).await {
                 Err(Error::Refused(FsError::SyncFirst(blocks))) if Instant::now() < until => {
                     let own = &self.core.blocks;
                     own.sync_first(&session, blocks, OTHERS_SYNC).await?;
@@ -147,18 +147,19 @@ impl Dfs {
         Ok(())
     }
 
-    /// Caches the outcome of a rename.
+    /// Caches the outcome of a rename, which comes with the stamp of a lease on only the moved file.
     fn renamed(
         &self,
         (parent, name): (InodeId, &Name),
         (new_parent, new_name): (InodeId, &Name),
         mode: RenameMode,
-        renamed: Result<Reply<Changed>, Error>,
+        renamed: Result<(Reply<Changed>, Option<u64>), Error>,
     ) -> Result<(), Error> {
         self.core.attrs.forget_name(parent, name);
         self.core.attrs.forget_name(new_parent, new_name);
         let both = [parent, new_parent];
-        let Reply { source, answer, .. } = renamed.inspect_err(|e| self.doubt(e, &both))?;
+        let (Reply { source, answer, .. }, of_file) =
+            renamed.inspect_err(|e| self.doubt(e, &both))?;
         let Changed::Renamed {
             attr,
             parent: dir,
@@ -186,6 +187,7 @@ impl Dfs {
         self.learn(new_dir, source);
         let attrs = &self.core.attrs;
         attrs.learn_name(new_parent, new_name, named, source, now);
+        attrs.bind_name((new_parent, new_name), (attr.inode, source.index), of_file);
         let left = match (mode, &other) {
             (RenameMode::Exchange, Some(other)) => Some(other.inode),
             _ => None,
@@ -201,9 +203,12 @@ impl Dfs {
             let source = Source { stamp, ..source };
             attrs.learn_name(parent, name, left, source, now);
         }
-        let moved = self.learn(attr, source);
-        attrs.learn_parent(moved.inode, new_parent);
-        attrs.note_granted(moved.inode, new_parent, new_name);
+        let moved = attr.inode;
+        if of_file.is_none() {
+            self.learn(attr, source);
+        }
+        attrs.learn_parent(moved, new_parent);
+        attrs.note_granted(moved, new_parent, new_name);
         if let Some(other) = other {
             attrs.learn_parent(other.inode, parent);
             self.core.negative_cache.doubt(other.inode);

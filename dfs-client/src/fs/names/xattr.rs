@@ -52,6 +52,7 @@ impl Dfs {
         mode: XattrMode,
         kill_set_group: bool,
     ) -> Result<(), Error> {
+        let _altering = self.core.attrs.altering(inode);
         if AclKind::of(&name) == Some(AclKind::Access)
             && let Some(permissions) = plain_permissions(&value)
             && self
@@ -98,6 +99,7 @@ impl Dfs {
 
     /// Removes an extended attribute.
     pub async fn removexattr(&self, inode: InodeId, name: Bytes) -> Result<(), Error> {
+        let _altering = self.core.attrs.altering(inode);
         let is_absent = |kind| {
             draft::attempt(&self.core, |draft| draft.leased(inode))
                 .is_some_and(|attr| !attr.acls.has(kind))

@@ -19,7 +19,8 @@ use dfs_proto::{
         acquire::{Acquired, Acquisition},
         batch::Deferred,
     },
-    wire::{ACQUIRE_REVISION, Revised},
+    view::View,
+    wire::{ACQUIRE_REVISION, HOT_REVISION, Revised},
 };
 use dfs_proto::{
     session::late::{Late, OutboxChange, SetAside},
@@ -33,6 +34,9 @@ use tokio::time::{Instant, timeout};
 
 /// Maximum delay with which an abandoned change may still apply.
 const LATE_CHANGE_MAX: Duration = Duration::from_secs(120);
+
+/// See [`dfs_proto::service::Taken`].
+type Opened = Option<Result<Box<Reply<View>>, FsError>>;
 
 /// A timed-out or cancelled change may still apply, and the master never recalls its author's cache.
 /// This guard therefore suspends the lease, except in two cases:
@@ -122,9 +126,19 @@ impl Master {
         session: &Session,
         change: Change,
     ) -> Result<Reply<Changed>, Error> {
+        Ok(self.change_and_open(session, change, None).await?.0)
+    }
+
+    /// Like [`Master::change`]. A rename may also open `file`.
+    pub(crate) async fn change_and_open(
+        &self,
+        session: &Session,
+        change: Change,
+        file: Option<InodeId>,
+    ) -> Result<(Reply<Changed>, Opened), Error> {
         loop {
             let round = self.backlog.fenced();
-            match self.change_in((session, round), &change).await {
+            match self.send_change((session, round), &change, file).await {
                 Err(Error::Refused(FsError::Lapsed)) => self.outwait_lapse(session, round).await?,
                 outcome => return outcome,
             }
@@ -137,9 +151,18 @@ impl Master {
     /// Makes a change that relies on the state of a round. Fails with `Lapsed` in a later one.
     pub(crate) async fn change_in(
         &self,
-        (session, round): (&Session, u64),
+        round: (&Session, u64),
         change: &Change,
     ) -> Result<Reply<Changed>, Error> {
+        Ok(self.send_change(round, change, None).await?.0)
+    }
+
+    async fn send_change(
+        &self,
+        (session, round): (&Session, u64),
+        change: &Change,
+        file: Option<InodeId>,
+    ) -> Result<(Reply<Changed>, Opened), Error> {
         let exclusion = session.window.exclude(change);
         if is_ordered(change) {
             self.drain_for(session, change).await?;
@@ -171,21 +194,27 @@ impl Master {
                 change.clear_origin();
             }
             async move {
-                match revision < first_revision(&change) {
-                    true => Ok(Err(outdated())),
-                    false => client.change(context, ticket, change).await,
+                if revision < first_revision(&change) {
+                    return Ok(Err(outdated()));
                 }
+                if let Some(file) = file.filter(|_| revision >= HOT_REVISION) {
+                    return client.rename_and_open(context, ticket, change, file).await;
+                }
+                let changed = client.change(context, ticket, change).await?;
+                Ok(changed.map(|changed| (changed, None)))
             }
         };
         let unanswered = Unanswered(self, session, round);
-        let answer = self.until_answered("a change", Some(session), send).await;
+        let mut answer = self.until_answered("a change", Some(session), send).await;
         if !matches!(answer, Err(Error::TimedOut { .. })) || matches!(change, Change::Outbox(_)) {
             std::mem::forget(unanswered);
         }
         if is_of_call && matches!(answer, Err(Error::Refused(_))) {
             Call::note_sent(false)?;
         }
-        let reply = self.outcome((session, round), answer, stamp)?;
+        let opened = answer.as_mut().ok().and_then(|(_, opened)| opened.take());
+        let opened = opened.map(|view| view.map(|view| Box::new(self.reply(view, stamp))));
+        let reply = self.outcome((session, round), answer.map(|(reply, _)| reply), stamp)?;
         if modifies(change) {
             let (index, now) = (reply.source.index, self.clock.monotonic());
             self.lost.note_applied(index, reply.answer.attrs(), now);
@@ -196,7 +225,7 @@ impl Master {
             }
         }
         exclusion.end(&reply.answer, reply.source.index);
-        Ok(reply)
+        Ok((reply, opened))
     }
 
     /// Waits for the deferred changes. A commit passes those of other files that are about to become late.

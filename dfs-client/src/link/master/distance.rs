@@ -5,7 +5,7 @@ use crate::link::Reply;
 use dfs_proto::{
     change::Logged,
     error::FsError,
-    id::{COUNTER_BITS, MinionId, SessionId},
+    id::{COUNTER_BITS, InodeId, MinionId, SessionId},
     service::MasterClient,
     session::{
         Event, Events,
@@ -13,7 +13,8 @@ use dfs_proto::{
         distance::{Distances, EpochTimes, Survey},
     },
     time::Timestamp,
-    wire::{Address, DISTANCE_REVISION, Revised, within},
+    view::Permissions,
+    wire::{Address, DISTANCE_REVISION, HOT_REVISION, Revised, within},
 };
 use parking_lot::Mutex;
 use std::{
@@ -67,15 +68,24 @@ impl Master {
     }
 
     pub(crate) async fn survey(&self, request: &Survey) -> Option<Reply<Vec<Acquired>>> {
-        self.ask_once(|client, context, id| async move {
+        self.ask_once(DISTANCE_REVISION, |client, context, id| async move {
             client.survey(context, id, request.clone()).await
         })
         .await
     }
 
+    pub(crate) async fn permissions(&self, inode: InodeId) -> Option<Reply<Permissions>> {
+        self.ask_once(HOT_REVISION, |client, context, id| async move {
+            client.permissions(context, id, inode).await
+        })
+        .await
+    }
+
     pub(crate) async fn epoch_times(&self) -> Option<Reply<EpochTimes>> {
-        self.ask_once(|client, context, id| async move { client.epoch_times(context, id).await })
-            .await
+        self.ask_once(DISTANCE_REVISION, |client, context, id| async move {
+            client.epoch_times(context, id).await
+        })
+        .await
     }
 
     /// Learns the time of the present epoch, for [`Master::unless_restored`].
@@ -139,7 +149,7 @@ impl Master {
             .clone()
             .filter(|(last, _)| *last == to);
         if *distances != known.map(|(_, known)| known).unwrap_or_default() {
-            self.ask_once(|client, context, id| async move {
+            self.ask_once(DISTANCE_REVISION, |client, context, id| async move {
                 client.distances(context, id, distances.clone()).await
             })
             .await?;
@@ -151,6 +161,7 @@ impl Master {
     /// Sends a query whose failure costs only speed.
     async fn ask_once<T, Answer>(
         &self,
+        revision: u8,
         ask: impl Fn(MasterClient, Context, SessionId) -> Answer,
     ) -> Option<Reply<T>>
     where
@@ -165,7 +176,7 @@ impl Master {
                 .dial(Lane::Requests)
                 .await
                 .ok()
-                .filter(|(_, link)| link.revision >= DISTANCE_REVISION)?;
+                .filter(|(_, link)| link.revision >= revision)?;
             let query = ask(link.client.clone(), within(REPORT_MAX), session.id);
             target
                 .call(self.checked(&session, (link, within(REPORT_MAX)), query))

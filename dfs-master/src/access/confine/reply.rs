@@ -6,7 +6,7 @@ use dfs_proto::{
     change::{Changed, Logged},
     error::FsError,
     id::{BlockId, InodeId, SessionId},
-    service::{MasterResponse, PastAnswer},
+    service::{MasterResponse, PastAnswer, Taken},
     session::{Event, acquire::Acquired, space::SpaceGrant},
 };
 
@@ -38,6 +38,8 @@ impl Reply<'_> {
             To::Events(Ok(batch)) => batch.events.iter_mut().for_each(|one| self.event(one)),
             To::Statfs(Ok(space)) => bounds.own_space(self.subject.unwrap_or(bounds.root()), space),
             To::Change(result) => self.change(result),
+            To::RenameAndOpen(result) => self.taken(result),
+            To::Permissions(result) => self.logged(result, |_| {}),
             To::Getattr(result) | To::Parent(result) => self.logged(result, |attr| self.attr(attr)),
             To::View(result) | To::Claim(result) => {
                 self.logged(result, |view| self.attr(&mut view.attr));
@@ -118,6 +120,22 @@ impl Reply<'_> {
         item.quota
             .iter_mut()
             .for_each(|quota| self.bounds.outward_quota(quota));
+    }
+
+    fn taken(self, result: &mut Result<(Logged<Changed>, Taken), FsError>) {
+        let mut taken = result.as_mut().ok().and_then(|(_, taken)| taken.take());
+        if let Some(viewed) = &mut taken {
+            // The file may have left the client's bounds since the rename.
+            if let Ok(view) = viewed
+                && let Err(error) = self.bounds.admit(&mut view.answer.attr.inode, Need::Read)
+            {
+                *viewed = Err(error);
+            }
+            self.logged(viewed, |_| {});
+        }
+        let mut renamed = result.clone().map(|(renamed, _)| renamed);
+        self.change(&mut renamed);
+        *result = renamed.map(|renamed| (renamed, taken));
     }
 
     fn change(self, result: &mut Result<Logged<Changed>, FsError>) {

@@ -4,7 +4,7 @@ use super::{bounds::Bounds, reply::Reply, squash::Need};
 use crate::leader::Leader;
 use dfs_proto::session::late::OutboxChange;
 use dfs_proto::{
-    activity::DIRECTORIES_MAX,
+    activity::{ActivityReport, DIRECTORIES_MAX},
     change::{Change, Ticket},
     error::FsError,
     id::InodeId,
@@ -66,20 +66,19 @@ impl Bounds<'_> {
             | Call::EpochTimes { .. }
             | Call::SquashesRoot {}
             | Call::ShortenLeases { .. }
-            | Call::Holdings { .. } => {
-                return Ok(None);
-            }
+            | Call::Holdings { .. } => return Ok(None),
             Call::Events { activity, .. } => {
-                if let Some(report) = activity {
-                    let directories = &mut report.directories;
-                    directories.truncate(DIRECTORIES_MAX);
-                    directories.retain_mut(|(inode, _)| self.admit(inode, Need::Stat).is_ok());
-                }
+                activity.iter_mut().for_each(|one| self.admit_report(one));
                 return Ok(None);
             }
             Call::Change { ticket, change } => {
                 return self.admit_once(*ticket, change).map(|()| None);
             }
+            Call::RenameAndOpen {
+                ticket,
+                change,
+                file,
+            } => return self.admit_opening(*ticket, change, file),
             Call::Batch { ticket, changes } => {
                 return self.admit_batch(*ticket, changes).map(|()| None);
             }
@@ -108,6 +107,7 @@ impl Bounds<'_> {
             Call::Lookup { parent, .. } => (parent, Need::Search),
             Call::Parent { inode, .. }
             | Call::Getattr { inode, .. }
+            | Call::Permissions { inode, .. }
             | Call::Readlink { inode, .. }
             | Call::Listxattr { inode, .. }
             | Call::Unsynced { inode, .. } => (inode, Need::Stat),
@@ -135,6 +135,25 @@ impl Bounds<'_> {
             return Ok(());
         }
         admitted
+    }
+
+    /// A rename opens no file that the client may not read. Returns no subject.
+    fn admit_opening(
+        self,
+        ticket: Ticket,
+        change: &mut Change,
+        file: &mut InodeId,
+    ) -> Result<Option<InodeId>, FsError> {
+        if self.admit(file, Need::Read).is_err() {
+            *file = InodeId::ROOT;
+        }
+        self.admit_once(ticket, change).map(|()| None)
+    }
+
+    fn admit_report(self, report: &mut ActivityReport) {
+        let directories = &mut report.directories;
+        directories.truncate(DIRECTORIES_MAX);
+        directories.retain_mut(|(inode, _)| self.admit(inode, Need::Stat).is_ok());
     }
 
     /// The acquisition itself omits the inodes beyond these bounds, as it omits missing ones.

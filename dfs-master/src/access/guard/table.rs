@@ -80,7 +80,7 @@ permit! { MasterRequest, MasterResponse,
         OpenSession, Events, Committed, Change, Lookup, Parent, Getattr, View, Claim, GrantSpace,
         Locate, Unsynced, Readdir, Readlink, Getxattr, Listxattr, Statfs, ReportBad, TestLock,
         AwaitLock, Batch, ShortenLeases, Acquire, Holdings, Late, Confirm, DescribeMount, Past, Pin,
-        Watch, Survey, Distances, EpochTimes, ReportUsers, SquashesRoot,
+        Watch, Survey, Distances, EpochTimes, ReportUsers, SquashesRoot, Permissions, RenameAndOpen,
     ],
 }
 

@@ -16,13 +16,16 @@ impl Leases {
 
     /// The sessions that have read leases, including ended ones until their sweep.
     pub(crate) fn sessions(&self) -> BTreeSet<SessionId> {
-        self.readers.sessions().collect()
+        self.readers
+            .sessions()
+            .chain(self.permitted.sessions())
+            .collect()
     }
 
     /// Drops the leases of `ended` sessions on one inode.
     pub(crate) fn drop_ended(&mut self, inode: InodeId, ended: &BTreeSet<SessionId>) {
         if !ended.is_empty() {
-            self.readers.release(inode, |one, _| ended.contains(&one));
+            self.release(inode, |one, _| ended.contains(&one));
             self.edit(inode, |held| {
                 _ = held.writer.take_if(|one| ended.contains(&one.session))
             });
@@ -60,6 +63,7 @@ impl Leases {
     ) -> bool {
         self.readers
             .of(inode)
+            .chain(self.permitted.of(inode))
             .any(|(one, granted)| one != session && granted >= since)
     }
 
@@ -78,8 +82,7 @@ impl Leases {
 
     /// Ends a recalled read lease, unless it was granted again at `since` or later.
     pub(crate) fn evict(&mut self, reader: SessionId, inode: InodeId, since: Duration) {
-        self.readers
-            .release(inode, |one, granted| one == reader && granted < since);
+        self.release(inode, |one, granted| one == reader && granted < since);
     }
 
     /// Whether `session` gets a read lease at once.

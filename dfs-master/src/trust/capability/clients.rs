@@ -89,9 +89,9 @@ enum Blocks<'a> {
 fn blocks_in(reply: &mut Reply) -> Option<Blocks<'_>> {
     let layout = match reply {
         Reply::Locate(Ok(located)) => &mut located.answer,
-        Reply::View(Ok(viewed)) | Reply::Claim(Ok(viewed)) => {
-            layout_of(&mut viewed.answer.content)?
-        }
+        Reply::View(Ok(viewed))
+        | Reply::Claim(Ok(viewed))
+        | Reply::RenameAndOpen(Ok((_, Some(Ok(viewed))))) => layout_of(&mut viewed.answer.content)?,
         Reply::Past(Ok(past)) => match &mut past.answer {
             PastAnswer::View(view) => layout_of(&mut view.content)?,
             _ => return None,

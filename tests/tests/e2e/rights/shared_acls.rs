@@ -37,6 +37,42 @@ mod as_root {
     use super::*;
 
     #[test]
+    fn a_busy_directory_shows_its_new_permissions_and_name_at_once() {
+        let (cluster, mounts) = two_mounts();
+        let paths = mounts.clone().map(|mount| mount.join("busy"));
+        fs::create_dir(&paths[0]).expect("made");
+        let chmod =
+            |path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).expect("set");
+        // Changes by both mounts end the directory's lease, so each check caches only its permissions.
+        let check = |expected: bool| {
+            for (number, path) in paths.iter().cycle().take(12).enumerate() {
+                assert_eq!(
+                    kernel::as_user(STRANGER, || kernel::may(path, libc::R_OK)),
+                    expected
+                );
+                let entry = path.join("entry");
+                [fs::create_dir, fs::remove_dir][number % 2](entry).expect("changed");
+            }
+        };
+        for round in 0..6 {
+            let (one, other) = (&paths[round % 2], &paths[1 - round % 2]);
+            chmod(one, 0o770);
+            check(false);
+            for rights in [4, 0, 4] {
+                kernel::set_xattr(one, ACCESS, &list(rights)).expect("set");
+                check(rights > 0);
+            }
+            chmod(other, 0o710);
+            check(false);
+            kernel::remove_xattr(one, ACCESS).expect("removed");
+            fs::rename(one, one.with_extension("old")).expect("moved");
+            assert!(!other.exists());
+            fs::rename(other.with_extension("old"), other).expect("moved");
+        }
+        cluster.end();
+    }
+
+    #[test]
     fn an_acl_change_takes_effect_on_every_mount_at_once() {
         let (cluster, [here, there]) = two_mounts();
         let file = |mount: &Path| mount.join("file");

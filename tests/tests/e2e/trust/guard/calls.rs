@@ -99,6 +99,8 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] EpochTimes { session }
         [Client] ReportUsers { session, users: Default::default() }
         [Client] SquashesRoot {}
+        [Client] Permissions { session, inode }
+        [Client] RenameAndOpen { ticket, change: Change::Sync, file: inode }
         [Client] Holdings { session, after: InodeId(0) }
         [Client] Acquire { ticket, request }
         [Client] Late { session, late: late(session) }

@@ -1,0 +1,99 @@
+//! Saves round trips in a directory that several clients change, and that therefore has no lease.
+
+use crate::{
+    error::Error,
+    file::table::Opening,
+    fs::Dfs,
+    link::{Reply, Session, Source},
+};
+use dfs_proto::{
+    attr::FileKind,
+    change::{Change, Changed, RenameMode},
+    extent::INLINE_BYTES_MAX,
+    id::InodeId,
+    view::Permissions,
+};
+use std::sync::Arc;
+
+impl Dfs {
+    /// Returns the leased permissions of a directory that has no other lease.
+    pub(in crate::fs) async fn hot_permissions(
+        &self,
+        inode: InodeId,
+    ) -> Option<(Permissions, Source)> {
+        let (attrs, master) = (&self.core.attrs, &self.core.master);
+        let is_hot = attrs.old_attr(inode)?.kind == FileKind::Directory
+            && attrs.lease_of(inode, self.now()).is_none()
+            && master
+                .live_session()?
+                .window
+                .unapplied(Some(inode))
+                .is_none()
+            && !master.backlog.is_pending();
+        if is_hot && attrs.permissions(inode, self.now()).is_none() {
+            let Reply { source, answer, .. } = Box::pin(master.permissions(inode)).await?;
+            attrs.learn_permissions(inode, answer, source, self.now());
+        }
+        let (permissions, source, _) = attrs.permissions(inode, self.now())?;
+        is_hot.then_some((permissions, source))
+    }
+
+    /// Sends a rename. A small file that moves to a hot directory is probably claimed, and will be read
+    /// next. The same command therefore opens it. Also returns the stamp of that file's lease.
+    pub(super) async fn send_rename(
+        &self,
+        session: &Arc<Session>,
+        change: &Change,
+    ) -> Result<(Reply<Changed>, Option<u64>), Error> {
+        // An acquisition leaves a file that is being opened to its opener, and a rename may fail.
+        let opening = self
+            .claimed_by(change)
+            .and_then(|opening| Some((opening, self.core.closing.try_read().ok()?)));
+        let (master, file) = (
+            &self.core.master,
+            opening.as_ref().map(|(one, _)| one.inode),
+        );
+        let (renamed, opened) = master
+            .change_and_open(session, change.clone(), file)
+            .await?;
+        let mut stamp = None;
+        match opened.map(|opened| opened.map(|reply| *reply)) {
+            Some(Ok(Reply { source, answer, .. })) => {
+                self.core.attrs.learn(&answer.attr, source, self.now());
+                let held = self.table.add(&self.core, session, answer, source.index);
+                stamp = self.fresh_handle(held).ok().and(source.stamp);
+            }
+            Some(Err(_)) => {
+                let close = Change::Close {
+                    inodes: Vec::from_iter(file),
+                };
+                // The rename has succeeded, and the end of the session closes the file too.
+                let _ = Box::pin(master.change(session, close)).await;
+            }
+            None => {}
+        }
+        Ok((renamed, stamp))
+    }
+
+    /// Returns the right to open the file that a rename probably claims.
+    fn claimed_by(&self, change: &Change) -> Option<Opening> {
+        let Change::Rename {
+            parent,
+            name,
+            new_parent,
+            mode: RenameMode::Replace | RenameMode::NoReplace,
+            ..
+        } = change
+        else {
+            return None;
+        };
+        let attr = self.last_known(self.last_named(*parent, name)?)?;
+        let is_claim = (attr.kind, attr.links) == (FileKind::File, 1)
+            && attr.size <= u64::from(INLINE_BYTES_MAX)
+            && [parent, new_parent]
+                .iter()
+                .any(|one| self.try_getattr(**one).is_none())
+            && !self.core.master.backlog.is_pending();
+        is_claim.then(|| self.table.try_begin_open(attr.inode))?
+    }
+}
