@@ -516,7 +516,7 @@ impl Dfs {
             return Ok(listing);
         }
         if after == 0
-            && self.survey_after_miss(inode, true).await
+            && self.fetch_after_miss(inode, None).await.is_some()
             && let Some((directory, _)) = self.core.attrs.attr(inode, self.now())
             && let Some(listing) = self.listed(&directory, after, limit, attrs)
         {

@@ -34,9 +34,6 @@ const FILTER_HASHES: u32 = 4;
 /// Maximum names overall; beyond it, the least recently used directory is evicted.
 const ALL_NAMES_MAX: usize = 4 * NAMES_MAX;
 
-/// The entries of a listing that cost as much as one lookup.
-const ENTRIES_PER_LOOKUP: u64 = 256;
-
 /// Maximum out-of-order replies before a directory is dropped.
 const EARLY_MAX: usize = 128;
 
@@ -97,8 +94,6 @@ struct Directory {
 struct State {
     directories: LruCache<InodeId, Directory>,
     names: usize,
-    /// The lookups of absent names in untracked directories.
-    misses: LruCache<InodeId, u64>,
     /// See [`Lease::abandoned`].
     abandoned: u64,
 }
@@ -119,7 +114,6 @@ impl NegativeCache {
             state: Mutex::new(State {
                 directories: LruCache::new(DIRECTORIES_MAX),
                 names: 0,
-                misses: LruCache::new(DIRECTORIES_MAX),
                 abandoned: 0,
             }),
         }
@@ -167,20 +161,12 @@ impl NegativeCache {
         self.listed(directory, []);
     }
 
-    /// Counts a lookup of an absent name at the master. Returns whether such lookups have cost as much
-    /// as a listing of the directory, which would end them.
-    pub(crate) fn is_worth_listing(&self, directory: &Attr) -> bool {
-        let mut state = self.lock();
+    /// Whether a listing of the directory would end the lookups of absent names.
+    pub(crate) fn can_learn(&self, directory: &Attr) -> bool {
+        let state = self.lock();
         let known = state.directories.peek(&directory.inode);
-        if known.is_some_and(|known| known.version == directory.data_version)
-            || directory.size > ALL_NAMES_MAX as u64
-        {
-            return false;
-        }
-        let misses = state.misses.get_or_insert_mut(directory.inode, || 0);
-        *misses += 1;
-        *misses * ENTRIES_PER_LOOKUP >= directory.size
-            && state.misses.pop(&directory.inode).is_some()
+        known.is_none_or(|known| known.version != directory.data_version)
+            && directory.size <= ALL_NAMES_MAX as u64
     }
 
     /// Records a local change. `directory` holds the new attributes, and `name` the added entry, if

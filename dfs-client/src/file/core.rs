@@ -1,7 +1,7 @@
 //! State shared by all files of a client: connections, caches and the dirty-byte budget.
 
 use crate::{
-    cache::{Attrs, Demands, Listings, NegativeCache, Rewrites, Scans, Surveys},
+    cache::{Attrs, Demands, Listings, Misses, NegativeCache, Rewrites},
     cache_holder::CacheHolder,
     error::Error,
     link::{Master, Minions, Wait, Waits, ask},
@@ -50,8 +50,9 @@ pub(crate) struct Core {
     pub(crate) negative_cache: NegativeCache,
     pub(crate) listings: Listings,
     pub(crate) rewrites: Mutex<Rewrites>,
-    pub(crate) scans: Mutex<Scans>,
-    pub(crate) surveys: Mutex<Surveys>,
+    pub(crate) misses: Mutex<Misses>,
+    /// The part that programs have lately read of larger files, if only their start.
+    pub(crate) head_bytes: Mutex<Option<u64>>,
     /// Held shared by cache grants and exclusively by recalls. Granted data thus reaches the cache
     /// holder before its invalidation.
     pub(crate) gate: RwLock<()>,
@@ -128,8 +129,8 @@ impl Core {
             negative_cache: NegativeCache::new(master.lease.clone()),
             listings: Listings::new(master.lease.clone()),
             rewrites: Mutex::default(),
-            scans: Mutex::default(),
-            surveys: Mutex::default(),
+            head_bytes: Mutex::default(),
+            misses: Mutex::default(),
             gate: RwLock::default(),
             cache_holder,
             fetcher: Arc::new(fetcher),

@@ -246,12 +246,17 @@ impl File {
         was_leased.unwrap_or_else(|| self.is_leased())
     }
 
-    /// Returns the fetch units of the stored parts of `range`, if its layout is cached.
-    pub(crate) fn units(&self, range: FileRange) -> impl Iterator<Item = Unit> + use<> {
+    /// Returns the fetch units of the stored parts of `range`, if its layout is cached. If `sequential`,
+    /// they include the surrounding data.
+    pub(crate) fn units(
+        &self,
+        range: FileRange,
+        sequential: bool,
+    ) -> impl Iterator<Item = Unit> + use<> {
         let plan = self.state.lock().plan(range).unwrap_or_default();
         plan.spans
             .into_iter()
-            .filter_map(|span| unit_of(&span, true))
+            .filter_map(move |span| unit_of(&span, sequential))
     }
 
     /// Whether the cached content and size are valid under a lease.

@@ -108,7 +108,11 @@ impl PastFile {
             (window.read(range, size, reach), window.is_sequential())
         };
         if let Some(plan) = ahead.and_then(|ahead| plan_of(&self.content.lock(), ahead).ok()) {
-            fetcher.read_ahead(plan.spans.iter().filter_map(|span| unit_of(span, true)));
+            fetcher.read_ahead(
+                plan.spans
+                    .iter()
+                    .filter_map(|span| unit_of(span, sequential)),
+            );
         }
         let until = Instant::now() + self.core.settings.operation_timeout;
         let (mut wait, mut was_final) = (Duration::from_millis(10), false);

@@ -209,11 +209,14 @@ impl OpenFile {
         let reach = self.core.minions.fetched_at_once().unwrap_or(u64::MAX);
         let (ahead, sequential) = {
             let mut window = self.window.lock();
+            window.expect(|| *self.core.head_bytes.lock());
             let ahead = window.read(range, size, reach);
             (ahead, window.is_sequential())
         };
         if let Some(ahead) = ahead {
-            self.core.fetcher.read_ahead(self.file.units(ahead));
+            self.core
+                .fetcher
+                .read_ahead(self.file.units(ahead, sequential));
         }
         sequential
     }
@@ -451,6 +454,10 @@ impl OpenFile {
         }
         if let Some(number) = self.locks_as.get() {
             self.file.unlock_with(*number);
+        }
+        let window = *self.window.lock();
+        if let Some(head) = window.lesson(self.file.size()) {
+            *self.core.head_bytes.lock() = head;
         }
         *self.record.lock() = Recorded::default();
         if self.file.let_go() {

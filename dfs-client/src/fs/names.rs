@@ -80,7 +80,7 @@ impl Dfs {
         if let Some(answer) = self.try_lookup(parent, name) {
             return answer;
         }
-        if self.survey_after_miss(parent, false).await
+        if self.fetch_after_miss(parent, Some(name)).await.is_some()
             && let Some(answer) = self.try_lookup(parent, name)
         {
             return answer;
@@ -110,11 +110,8 @@ impl Dfs {
         let (now, named) = (self.now(), answer.as_ref().map(|attr| attr.inode));
         let attrs = &self.core.attrs;
         attrs.learn_name(parent, name, named, source, now);
-        let Some(found) = answer else {
-            Box::pin(self.learn_names(parent)).await;
-            return Err(FsError::NotFound.into());
-        };
-        let found = self.learn(found, source);
+        self.core.misses.lock().answered(parent, named.is_none());
+        let found = self.learn(answer.ok_or(FsError::NotFound)?, source);
         attrs.learn_place(found.inode, parent, name);
         attrs.learn_parent(found.inode, parent);
         if let (None, Some((stamp, at))) = (source.stamp, above)
@@ -122,9 +119,6 @@ impl Dfs {
         {
             let stamp = Some(stamp);
             attrs.learn_name(parent, name, named, Source { stamp, ..source }, at);
-        }
-        if source.stamp.is_some() {
-            self.prefetch_after_miss(parent, found.inode);
         }
         Ok(found)
     }

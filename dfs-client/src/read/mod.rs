@@ -11,4 +11,4 @@ pub(crate) use fetch::{Fetcher, SCATTERED_MIN, UNIT_BYTES, Unit, Unread};
 pub(crate) use loans::LOAN_READ_BYTES_MAX;
 pub(crate) use plan::{Plan, Source, Span, gather, zeros};
 pub(crate) use upcoming::Upcoming;
-pub(crate) use window::Window;
+pub(crate) use window::{HEAD_BYTES_MAX, Window};

@@ -5,6 +5,7 @@ use crate::{
     file::{File, core::Core},
     link::Session,
     outbox::ACQUIRED_IDLE_MAX,
+    read::HEAD_BYTES_MAX,
 };
 use dfs_proto::{
     attr::Attr,
@@ -84,9 +85,12 @@ impl Table {
         }
         let reach = core.minions.fetched_at_once().unwrap_or(u64::MAX);
         let next = core.upcoming.lock().read(at, reach);
-        let units = next
-            .into_iter()
-            .filter_map(|(inode, bytes)| Some(self.get(inode)?.units(FileRange::of(0, bytes))));
+        let head = *core.head_bytes.lock();
+        let units = next.into_iter().filter_map(|(inode, bytes)| {
+            let head = head.filter(|_| bytes > HEAD_BYTES_MAX);
+            let start = FileRange::of(0, head.unwrap_or(bytes));
+            Some(self.get(inode)?.units(start, head.is_none()))
+        });
         core.fetcher.read_ahead(units.flatten());
     }
 }

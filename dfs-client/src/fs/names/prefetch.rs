@@ -1,25 +1,68 @@
-//! Lists a directory ahead of a program that stats its entries, or that creates many more.
+//! Fetches the entries of a directory together, once single lookups have cost as much.
 
-use crate::fs::Dfs;
+use crate::{cache::Fetch, fs::Dfs};
 use dfs_host::task;
-use dfs_proto::{id::InodeId, view::Cookie};
+use dfs_proto::{id::InodeId, name::Name, session::distance::SURVEYED_MAX, view::Cookie};
 
 /// Listings in a row once two have helped. Together they fill a sixteenth of the cache.
 const LISTINGS_AHEAD: u32 = 8;
+/// The lookups that cost as much as a page with attributes.
+const LOOKUPS_PER_PAGE: u32 = 16;
+/// The names of a listing that cost as much as one lookup.
+const NAMES_PER_LOOKUP: u64 = 256;
 
 impl Dfs {
-    /// Learns all names of an acquired directory, once that pays. Creates there then need no lookup.
-    pub(super) async fn learn_names(&self, inode: InodeId) -> Option<()> {
-        let (session, names) = (self.core.master.live_session()?, &self.core.negative_cache);
-        let is_acquired = || session.window.lock().leases.is_acquired(inode);
-        let directory = self
-            .try_getattr(inode)
-            .filter(|attr| is_acquired() && names.is_worth_listing(attr))?;
+    /// Counts the miss of a name, or else of a listing. After `Some`, the caller should look again.
+    pub(in crate::fs) async fn fetch_after_miss(
+        &self,
+        inode: InodeId,
+        name: Option<&Name>,
+    ) -> Option<()> {
+        let offer @ (fetch, _) = self.best_fetch(inode, name.is_none())?;
+        let after = self.core.misses.lock().missed(inode, offer, self.now())?;
+        match fetch {
+            Fetch::Survey => Box::pin(self.survey(inode)).await,
+            Fetch::Names => Box::pin(self.learn_names(inode)).await,
+            Fetch::Pages => {
+                self.start_pages(inode, after, name?.clone());
+                None
+            }
+        }
+    }
+
+    /// The fetch that would end the misses in a directory, and its price in misses.
+    fn best_fetch(&self, inode: InodeId, is_listing: bool) -> Option<(Fetch, u32)> {
+        let (core, is_distant) = (&self.core, self.core.master.is_distant());
+        let directory = core.attrs.old_attr(inode)?;
+        let was_absent = core.misses.lock().was_absent(inode) && !is_listing;
+        if was_absent && self.is_acquired(inode) && core.negative_cache.can_learn(&directory) {
+            return Some((
+                Fetch::Names,
+                u32::try_from(directory.size / NAMES_PER_LOOKUP).ok()?,
+            ));
+        }
+        if (is_distant || core.minions.are_remote()) && directory.size <= SURVEYED_MAX {
+            let price = if is_distant || is_listing { 1 } else { 2 };
+            return (!core.master.backlog.is_pending()).then_some((Fetch::Survey, price));
+        }
+        let is_leased = core.attrs.lease_of(inode, self.now()).is_some();
+        (is_leased && !was_absent && !is_listing).then_some((Fetch::Pages, LOOKUPS_PER_PAGE))
+    }
+
+    fn is_acquired(&self, inode: InodeId) -> bool {
+        let session = self.core.master.live_session();
+        session.is_some_and(|session| session.window.lock().leases.is_acquired(inode))
+    }
+
+    /// Learns all names of an acquired directory. Creates there then need no lookup.
+    async fn learn_names(&self, inode: InodeId) -> Option<()> {
+        let directory = self.try_getattr(inode)?;
         let (mut all, mut after) = (Vec::new(), Some(0));
         while let Some(cookie) = after {
             let page = self.readdir(inode, cookie, u32::MAX, false).await.ok()?;
-            self.try_getattr(inode)
-                .filter(|now| is_acquired() && now.data_version == directory.data_version)?;
+            self.try_getattr(inode).filter(|now| {
+                self.is_acquired(inode) && now.data_version == directory.data_version
+            })?;
             after = page
                 .entries
                 .last()
@@ -27,15 +70,12 @@ impl Dfs {
                 .map(|last| last.cookie);
             all.extend(page.entries.into_iter().map(|entry| entry.name));
         }
-        names.listed(&directory, &all);
+        self.core.negative_cache.listed(&directory, &all);
         Some(())
     }
 
-    /// Starts the listings, once enough lookups have missed in `directory`.
-    pub(super) fn prefetch_after_miss(&self, directory: InodeId, missed: InodeId) {
-        let Some(after) = self.core.scans.lock().missed(directory) else {
-            return;
-        };
+    /// Lists ahead of a program that stats the entries in their order, as `du` does.
+    fn start_pages(&self, directory: InodeId, after: Cookie, missed: Name) {
         let dfs = self.clone();
         task::spawn_on(&self.core.runtime, async move {
             let (mut cached, mut next) = dfs.prefetch(directory, after).await;
@@ -45,12 +85,12 @@ impl Dfs {
                     (cached, next) = dfs.prefetch(directory, next).await;
                 }
             }
-            dfs.core.scans.lock().listed(directory, next, has_helped);
+            dfs.core.misses.lock().paged(directory, next, has_helped);
         });
     }
 
-    /// Returns the inodes that one listing has cached, and its last cookie, or 0 at the end.
-    async fn prefetch(&self, directory: InodeId, after: Cookie) -> (Vec<InodeId>, Cookie) {
+    /// Returns the names that one listing has cached, and its last cookie, or 0 at the end.
+    async fn prefetch(&self, directory: InodeId, after: Cookie) -> (Vec<Name>, Cookie) {
         let Ok(listing) = self.readdir(directory, after, u32::MAX, true).await else {
             return (Vec::new(), 0);
         };
@@ -59,7 +99,7 @@ impl Dfs {
         let cached = listing.entries.iter().filter(|_| is_cached);
         let next = last.filter(|_| !listing.complete);
         (
-            cached.map(|entry| entry.inode).collect(),
+            cached.map(|entry| entry.name.clone()).collect(),
             next.map_or(0, |last| last.cookie),
         )
     }
