@@ -6,7 +6,7 @@ use nix::{
     unistd::Pid,
 };
 use std::{fmt::Display, io, process::ExitCode, thread};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Runs a daemon to its end, logs its error and returns the exit code. See [`runtime`] for `threads`.
 pub fn run<E: Display>(
@@ -34,8 +34,7 @@ pub fn run<E: Display>(
 /// A single thread avoids cross-thread hand-offs, which do not pay off on a small machine. A
 /// request then wakes one thread instead of two or three.
 pub fn runtime(threads: Option<u16>) -> io::Result<Runtime> {
-    let processors = thread::available_parallelism().map_or(2, usize::from);
-    let threads = threads.map_or((processors / 2).clamp(1, 8), usize::from);
+    let threads = threads.map_or_else(default_threads, usize::from);
     let mut builder = match threads {
         1 => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
@@ -44,6 +43,29 @@ pub fn runtime(threads: Option<u16>) -> io::Result<Runtime> {
         builder.worker_threads(threads);
     }
     builder.on_thread_start(unpin).enable_all().build()
+}
+
+/// Half of the processors, from 1 to 8.
+fn default_threads() -> usize {
+    (thread::available_parallelism().map_or(2, usize::from) / 2).clamp(1, 8)
+}
+
+/// The links over which the current runtime can carry one transfer at once: half of its threads, from 1 to 4.
+pub fn transfer_width() -> usize {
+    let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+    (threads / 2).clamp(1, 4)
+}
+
+/// Gives the links half of `threads`, for a daemon that does its other work on one thread.
+pub fn start_link_threads(threads: Option<u16>) -> io::Result<()> {
+    let threads = threads.map_or_else(default_threads, usize::from) / 2;
+    if threads > 0 {
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(threads).thread_name("links");
+        let runtime = Box::leak(Box::new(builder.enable_all().build()?));
+        dfs_proto::wire::carry_links_on(runtime.handle().clone());
+    }
+    Ok(())
 }
 
 /// Gives a new thread the processors of the process. It would inherit those of a pinned creator.

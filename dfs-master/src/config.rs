@@ -108,6 +108,10 @@ pub struct Settings {
     #[arg(long, hide = true, default_value = "30s", value_parser = session_term)]
     pub session_term: Duration,
 
+    /// Threads as for a minion, of which the links get half; only tests set it
+    #[arg(long, hide = true, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub threads: Option<u16>,
+
     /// When the log is synced.
     #[arg(long, value_enum, default_value = "group")]
     pub sync: SyncMode,

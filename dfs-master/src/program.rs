@@ -18,6 +18,7 @@ pub fn main() -> ExitCode {
     settings.logs.init();
     warnings.log();
     let daemon = async {
+        runtime::start_link_threads(settings.threads)?;
         let ended = daemon::run(settings, Arc::new(SystemClock), signals::shutdown()).await;
         if let Err(rejoin @ daemon::DaemonError::Rejoin(_)) = &ended {
             tracing::error!("{rejoin}");

@@ -260,6 +260,7 @@ impl Parts {
         }));
         let known = Arc::clone(&own_identity);
         let pools = PoolSettings {
+            bulk_links: dfs_host::runtime::transfer_width().max(2),
             seed,
             filesystem: Arc::new(move || known.read().filesystem),
             keyring,

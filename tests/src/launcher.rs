@@ -37,7 +37,11 @@ static LAUNCHER: LazyLock<SyncSender<Order>> = LazyLock::new(|| {
 
 /// Spawns a process with no stdin, appending stdout and stderr to a file.
 pub(crate) fn spawn(mut command: Command, output: &Path) -> io::Result<Child> {
-    for variable in ["DFS_MINION_THREADS", "DFS_FUSE_TASK_THREADS"] {
+    for variable in [
+        "DFS_MASTER_THREADS",
+        "DFS_MINION_THREADS",
+        "DFS_FUSE_TASK_THREADS",
+    ] {
         command.env(variable, env::var(variable).as_deref().unwrap_or(threads()));
     }
     let (answer, child) = sync_channel(1);
@@ -46,7 +50,7 @@ pub(crate) fn spawn(mut command: Command, output: &Path) -> io::Result<Child> {
     child.recv().map_err(io::Error::other)?
 }
 
-/// The threads of this test's minions and mounts: the default of two cores, or that of eight.
+/// The threads of this test's daemons and mounts: the default of two cores, or that of eight.
 /// The test's name decides, so every machine runs the same half of the tests on each runtime.
 fn threads() -> &'static str {
     let name = env::var("NEXTEST_TEST_NAME").ok();

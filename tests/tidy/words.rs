@@ -39,6 +39,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("first_chunk", "std"),
     ("util", "tracing_subscriber::util"),
     ("chunk", "bytes::Buf"),
+    ("num_workers", "tokio::runtime::RuntimeMetrics"),
     ("worker_threads", "tokio::runtime::Builder"),
 ];
 

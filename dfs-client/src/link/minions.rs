@@ -168,6 +168,8 @@ pub(crate) struct Minions {
     moved: AtomicU64,
     /// The completed fetches.
     fetches: AtomicU64,
+    /// The blocks or links that one file may use at once.
+    pub(crate) width: usize,
 }
 
 impl Minions {
@@ -178,9 +180,9 @@ impl Minions {
         waits: Waits,
         keyring: Keyring,
     ) -> Minions {
-        let known = filesystem.clone();
+        let (known, width) = (filesystem.clone(), dfs_host::runtime::transfer_width());
         let pool = Pool::new(PoolSettings {
-            bulk_links: 2,
+            bulk_links: width.max(2),
             backoff_max: Duration::from_secs(1),
             filesystem: Arc::new(move || known.get().copied()),
             keyring,
@@ -188,6 +190,7 @@ impl Minions {
         });
         Minions {
             pool,
+            width,
             clock,
             waits,
             host: settings.host.clone(),

@@ -7,6 +7,7 @@
 use super::{
     block::{Acknowledged, OpenBlock, Reserved, culprit},
     pieces::{Load, Segment, loads},
+    share::Share,
 };
 use crate::{
     error::Error,
@@ -32,7 +33,6 @@ use std::{
 };
 use tokio::{
     runtime::Handle,
-    sync::Semaphore,
     time::{Instant, sleep, timeout_at},
 };
 
@@ -42,32 +42,8 @@ const SPARES_MAX: usize = 4;
 /// Fill level at which a stream's next block is preallocated.
 const ALLOCATE_AHEAD_AT: u32 = BLOCK_BYTES_MAX / 4 * 3;
 
-/// Maximum bytes in flight per stream. Further appends wait unsent, so that the minions' timeouts
-/// exclude that queueing.
-const WINDOW_BYTES: usize = 8 << 20;
-
 /// The time for which one refusal for lack of minions answers all flushes under its policy.
 const REFUSAL_TERM: Duration = Duration::from_millis(40);
-
-/// A flush destination with its current block, if any.
-#[derive(Debug)]
-pub(crate) struct Share {
-    block: Mutex<Option<Arc<OpenBlock>>>,
-    /// Held while the block is being replaced.
-    replacing: tokio::sync::Mutex<()>,
-    /// Limits the bytes in flight.
-    window: Semaphore,
-}
-
-impl Default for Share {
-    fn default() -> Share {
-        Share {
-            block: Mutex::default(),
-            replacing: tokio::sync::Mutex::default(),
-            window: Semaphore::new(WINDOW_BYTES),
-        }
-    }
-}
 
 /// The file being flushed and its replication policy.
 #[derive(Debug, Clone, Copy)]
@@ -194,7 +170,7 @@ impl Blocks {
         let (loads, rides) = (loads(segments), sync && self.may_ride());
         let parts = loads
             .iter()
-            .map(|load| self.send_load(share, session, (owner, load), rides));
+            .map(|load| self.send_load(share.for_load(load), session, (owner, load), rides));
         let mut sent = Sent {
             extents: Vec::new(),
             places: Vec::new(),
@@ -444,11 +420,12 @@ impl Blocks {
         });
     }
 
-    /// Returns a finished stream's block to the spares.
+    /// Returns a finished stream's blocks to the spares.
     pub(crate) fn give_back(&self, share: &Share) {
-        let Some(block) = share.block.lock().take() else {
-            return;
-        };
+        share.take_blocks().for_each(|block| self.keep_spare(block));
+    }
+
+    fn keep_spare(&self, block: Arc<OpenBlock>) {
         let gone = {
             let mut spares = self.spares.lock();
             match block.used() < ALLOCATE_AHEAD_AT {

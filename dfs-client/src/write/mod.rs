@@ -6,10 +6,12 @@ mod dirty;
 mod grants;
 mod pieces;
 mod room;
+mod share;
 mod syncs;
 
-pub(crate) use blocks::{Blocks, Owner, Sent, Share};
+pub(crate) use blocks::{Blocks, Owner, Sent};
 pub(crate) use dirty::{Buffers, Dirty};
 pub(crate) use grants::{Account, Charge, Grants};
 pub(crate) use room::Room;
+pub(crate) use share::Share;
 pub(crate) use syncs::{OTHERS_SYNC, RIDE_BYTES};

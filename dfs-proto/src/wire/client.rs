@@ -1,6 +1,10 @@
 //! Builds tarpc clients for the services on top of a link.
 
-use super::{codec::transport, handshake::ServiceKind, transport::Link};
+use super::{
+    codec::transport,
+    handshake::ServiceKind,
+    transport::{Link, threads},
+};
 use crate::service::{
     AdminClient, ConsensusClient, ControlClient, JoinClient, LocatorClient, MasterClient,
     MinionClient, TrustClient,
@@ -11,8 +15,8 @@ pub trait Client: Clone + Send + Sync + 'static {
     /// The service that the client calls.
     const SERVICE: ServiceKind;
 
-    /// Builds a client on a link after its handshake. The dispatch task runs on the current
-    /// runtime, and ends with the link or the client's last clone.
+    /// Builds a client on a link after its handshake. The dispatch task runs on the links' threads
+    /// or else the current runtime, and ends with the link or the client's last clone.
     fn over(link: Link) -> Self;
 }
 
@@ -42,6 +46,7 @@ macro_rules! client {
             const SERVICE: ServiceKind = ServiceKind::$service;
 
             fn over(link: Link) -> Self {
+                let _entered = threads::runtime().map(tokio::runtime::Handle::enter);
                 let made = $client::new(tarpc::client::Config::default(), transport(link));
                 // The codec has already logged the error, and every pending call receives it.
                 tokio::spawn(async { drop(made.dispatch.await) });

@@ -51,5 +51,5 @@ pub use peers::{
 pub use serve::{answer, channel, serve};
 pub use transport::{
     Address, ByteStream, Dialing, Link, LinkWatch, ListenError, Listener, Network, NotAnAddress,
-    SocketFile, connect_stream, simulate,
+    SocketFile, carry_links_on, connect_stream, simulate,
 };

@@ -5,18 +5,22 @@ use super::{
     admission::Caller,
     codec::{Framed, transport},
     handshake::Welcome,
-    transport::{Link, Listener},
+    transport::{Link, Listener, threads},
 };
-use futures::{Stream, StreamExt};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tarpc::{ClientMessage, Response, server::BaseChannel};
 use tokio::{
-    sync::{Semaphore, oneshot},
+    sync::{Semaphore, mpsc, oneshot},
     task::{AbortHandle, JoinSet},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 /// The lifetime of an anonymous link.
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,6 +28,8 @@ const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKES_MAX: usize = 1024;
 /// The maximum number of concurrent requests per link. Reading pauses at the limit.
 const REQUESTS_MAX: usize = 8192;
+/// The decoded requests of one link that wait for their service's thread.
+const DECODED_MAX: usize = 16;
 /// The delay after a failed accept.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -108,11 +114,38 @@ where
 ///
 /// Requests run concurrently. Each is dropped when its deadline passes or its caller cancels, so a
 /// handler must spawn any work that is not cancellation-safe.
-pub async fn answer<R>(requests: impl Stream<Item = R>, shutdown: CancellationToken)
-where
+pub async fn answer<R>(
+    requests: impl Stream<Item = R> + Send + 'static,
+    shutdown: CancellationToken,
+) where
     R: Future<Output = ()> + Send + 'static,
 {
-    let mut requests = std::pin::pin!(requests);
+    run_requests(requests.map(FutureExt::boxed).boxed(), shutdown).await;
+}
+
+/// The requests of a link. Polling for them also reads and writes the link.
+type Requests = BoxStream<'static, BoxFuture<'static, ()>>;
+
+/// Polls a link on the links' threads, if there are any, until the result is dropped.
+fn carried(mut requests: Requests) -> Requests {
+    let Some(runtime) = threads::runtime() else {
+        return requests;
+    };
+    let (sender, mut receiver) = mpsc::channel(DECODED_MAX);
+    let carrying = AbortOnDropHandle::new(runtime.spawn(async move {
+        while let Some(request) = requests.next().await
+            && sender.send(request).await.is_ok()
+        {}
+    }));
+    let next = stream::poll_fn(move |context| {
+        let _until_dropped = &carrying;
+        receiver.poll_recv(context)
+    });
+    next.boxed()
+}
+
+async fn run_requests(requests: Requests, shutdown: CancellationToken) {
+    let mut requests = carried(requests);
     let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
     loop {
         let request = async {
@@ -123,10 +156,9 @@ where
             () = shutdown.cancelled() => return,
             request = request => request,
         };
-        let Some((request, permit)) = request else {
+        let Some((mut request, permit)) = request else {
             return;
         };
-        let mut request = Box::pin(request);
         if futures::poll!(&mut request).is_pending() {
             tokio::spawn(async move {
                 request.await;

@@ -10,9 +10,6 @@ use dfs_host::journal::Recorded;
 use dfs_proto::{attr::Attr, extent::FileRange, id::BlockId, time::Timestamp};
 use std::{collections::VecDeque, sync::Arc};
 
-/// In-flight bytes per file above which no further write-back starts early.
-const IN_FLIGHT_MAX: u64 = 16 << 20;
-
 /// Maximum segments per batch, and thus extents per commit.
 const SEGMENTS_MAX: usize = 4096;
 
@@ -117,12 +114,14 @@ pub(crate) struct WriteBuffer {
     /// Whether the file is queued for background write-back.
     aging: bool,
     batches: VecDeque<Batch>,
+    /// The bytes in flight above which no further write-back starts early.
+    in_flight_max: u64,
     next_batch: u64,
     writes: u64,
 }
 
 impl WriteBuffer {
-    pub(crate) fn new(buffers: Arc<Buffers>, mtime: Timestamp) -> WriteBuffer {
+    pub(crate) fn new(buffers: Arc<Buffers>, mtime: Timestamp, in_flight_max: u64) -> WriteBuffer {
         WriteBuffer {
             dirty: Dirty::new(buffers),
             dirty_mtime: mtime,
@@ -133,6 +132,7 @@ impl WriteBuffer {
             recorded_bytes: 0,
             aging: false,
             batches: VecDeque::new(),
+            in_flight_max,
             next_batch: 0,
             writes: 0,
         }
@@ -274,7 +274,7 @@ impl WriteBuffer {
         let much = grown >= STREAM_BYTES || self.dirty.segments() >= SEGMENTS_MAX;
         Put {
             overwritten: data.len() as u64 - (self.dirty.bytes() - before),
-            starts_write_back: much && self.in_flight() < IN_FLIGHT_MAX,
+            starts_write_back: much && self.in_flight() < self.in_flight_max,
         }
     }
 
@@ -296,7 +296,7 @@ impl WriteBuffer {
 
     /// Whether another write-back should follow the last one at once.
     pub(crate) fn has_backlog(&self) -> bool {
-        self.dirty.bytes() >= STREAM_BYTES as u64 && self.in_flight() < IN_FLIGHT_MAX
+        self.dirty.bytes() >= STREAM_BYTES as u64 && self.in_flight() < self.in_flight_max
     }
 
     /// Whether dirty data follows an uncommitted inline batch.

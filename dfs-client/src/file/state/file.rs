@@ -108,6 +108,7 @@ impl File {
         };
         let journal = FileJournal::new(&core.master.journal, id);
         let locks = Locks::new(journal.clone(), session.id);
+        let stream = Share::of(core.minions.width);
         let committed = Committed::new(view, index);
         let mut durability = Durability::default();
         durability.note_fetched(index, committed.content.is_in_log());
@@ -118,7 +119,11 @@ impl File {
             session,
             handles: 0,
             account: None,
-            buffer: WriteBuffer::new(core.buffers.clone(), committed.attr.mtime),
+            buffer: WriteBuffer::new(
+                core.buffers.clone(),
+                committed.attr.mtime,
+                stream.in_flight_max(),
+            ),
             committed,
             durability,
             lease: WriteLease::default(),
@@ -149,7 +154,7 @@ impl File {
             sync_lane: tokio::sync::Mutex::new(()),
             claiming: tokio::sync::Mutex::new(()),
             progress: Notify::new(),
-            stream: Share::default(),
+            stream,
             locks,
             journal,
         }

@@ -172,6 +172,7 @@ impl Minions {
     /// Opens the links for reads. Each takes three round trips, which a program would wait for in turn.
     pub(crate) async fn dial_ahead(&self) {
         let (now, mut links) = (self.now(), Vec::new());
+        let each = self.pool.settings().bulk_links;
         for (minion, peer) in self
             .peers
             .read()
@@ -179,15 +180,15 @@ impl Minions {
             .filter(|(_, peer)| peer.is_sound(now))
         {
             links.extend(
-                [0, 1].map(|key| ((*minion, peer.entry.identity), peer.addresses.clone(), key)),
+                (0..each).map(|key| ((*minion, peer.entry.identity), peer.addresses.clone(), key)),
             );
         }
         links.sort_by_key(|((minion, _), ..)| *minion);
-        if links.len() <= 2 * DIALED_MAX {
+        if links.len() <= each * DIALED_MAX {
             join_all(
                 links
                     .iter()
-                    .map(|(who, addresses, key)| self.pool.bulk_of(*who, addresses, *key)),
+                    .map(|(who, addresses, key)| self.pool.bulk_of(*who, addresses, *key as u64)),
             )
             .await;
         }

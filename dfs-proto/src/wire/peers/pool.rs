@@ -135,9 +135,8 @@ impl<C: Client> Pool<C> {
     /// Returns the bulk slot for `key`; slot 0 is the control link.
     fn slot_of(&self, key: u64) -> usize {
         let links = self.settings.bulk_links.max(1) as u64;
-        // Fibonacci hashing, because block ids are sequential.
-        let mixed = key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        1 + usize::try_from(mixed % links).expect("fewer than 2^32 links")
+        // Consecutive blocks, and consecutive parts of one, get different links.
+        1 + usize::try_from(key % links).expect("fewer than 2^32 links")
     }
 
     fn peer(&self, expected: Expected, addresses: &[Address]) -> Arc<Peer<C>> {

@@ -6,6 +6,7 @@ mod listener;
 mod memory;
 mod resolver;
 mod tcp;
+pub(crate) mod threads;
 pub(crate) mod tls;
 mod unix;
 
@@ -15,5 +16,6 @@ pub use listener::{ListenError, Listener};
 pub use memory::{Dialing, Network, simulate};
 pub use unix::{SocketFile, connect_stream};
 
+pub use threads::carry_links_on;
 pub(crate) use unix::connect as connect_unix;
 pub(crate) use {memory::connect as connect_memory, tcp::connect as connect_tcp};

@@ -1,6 +1,6 @@
 //! Connects and accepts TCP links, with no-delay and keepalive set.
 
-use super::{link::Link, resolver::Resolver};
+use super::{link::Link, resolver::Resolver, threads};
 use socket2::{SockRef, TcpKeepalive};
 use std::{io, net::SocketAddr, sync::LazyLock, time::Duration};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
@@ -27,25 +27,24 @@ pub(crate) async fn connect(at: &str) -> io::Result<Link> {
             TcpStream::connect(&places[..]).await?
         }
     };
-    prepare(&stream)?;
-    Ok(Link::tcp(stream, at))
+    Ok(Link::tcp(prepare(stream)?, at))
 }
 
 /// The next connection.
 pub(super) async fn accept(listener: &TcpListener) -> io::Result<Link> {
     let (stream, from) = listener.accept().await?;
-    prepare(&stream)?;
-    Ok(Link::tcp(stream, &from.to_string()))
+    Ok(Link::tcp(prepare(stream)?, &from.to_string()))
 }
 
 /// Disables Nagle's algorithm so that small frames are not delayed. Enables keepalive to detect a
 /// host that lost power.
-fn prepare(stream: &TcpStream) -> io::Result<()> {
+fn prepare(stream: TcpStream) -> io::Result<TcpStream> {
     stream.set_nodelay(true)?;
-    let socket = SockRef::from(stream);
+    let socket = SockRef::from(&stream);
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_IDLE)
         .with_interval(KEEPALIVE_INTERVAL);
     socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(SILENCE))
+    socket.set_tcp_user_timeout(Some(SILENCE))?;
+    threads::adopt(stream, |stream| TcpStream::from_std(stream.into_std()?))
 }

@@ -1,6 +1,6 @@
 //! Links over Unix sockets, which cost half the CPU time of TCP within one host.
 
-use super::link::Link;
+use super::{link::Link, threads};
 use std::{
     fs, io,
     os::{
@@ -66,7 +66,7 @@ impl SocketFile {
 
     /// The next connection of the same user or root, as a link.
     pub(super) async fn accept(&self) -> io::Result<Link> {
-        Ok(Link::unix(self.accept_stream().await?, &self.label()))
+        link(self.accept_stream().await?, &self.label())
     }
 
     /// The next connection of the same user or root. The file's mode is not enough: the socket
@@ -99,7 +99,12 @@ impl Drop for SocketFile {
 /// Connects to the socket at `path`.
 pub(crate) async fn connect(path: &Path) -> io::Result<Link> {
     let stream = connect_stream(path).await?;
-    Ok(Link::unix(stream, &format!("unix:{}", path.display())))
+    link(stream, &format!("unix:{}", path.display()))
+}
+
+fn link(stream: UnixStream, peer: &str) -> io::Result<Link> {
+    let stream = threads::adopt(stream, |stream| UnixStream::from_std(stream.into_std()?))?;
+    Ok(Link::unix(stream, peer))
 }
 
 /// Connects to the socket at `path`, which may be longer than a socket address.
