@@ -159,8 +159,14 @@ pub fn before_removal(
     if remover.kind == RemoverKind::Writer {
         return Ok(());
     }
-    let mut trash = row(txn)?;
     let found = tree::present(txn, parent, name)?;
+    if let (Some((claim, lasting)), Some((inode, row))) = (txn.trashed, &found)
+        && claim.is_of(remover)
+        && has(txn, lasting, entry, (*inode, row))?
+    {
+        return Ok(());
+    }
+    let mut trash = row(txn)?;
     let Some((inode, row)) = found.filter(|(_, row)| trash.is_open && !row.is_excluded()) else {
         return Ok(());
     };
@@ -178,7 +184,10 @@ pub fn before_removal(
         .max(needed.map(|one| one.snapshot));
     let is_needed = !has(txn, lasting, entry, (inode, &row))?;
     match trash.claims.iter_mut().rfind(|one| one.is_of(remover)) {
-        Some(_) if !is_needed => return Ok(()),
+        Some(own) if !is_needed => {
+            txn.trashed = Some((*own, lasting));
+            return Ok(());
+        }
         Some(own) if serves(txn, own, entry, (inode, &row))? => own.is_needed = true,
         _ => {
             let mut claim = Claim {

@@ -45,8 +45,8 @@ impl MemoryTables {
         let map = Arc::make_mut(&mut shared);
         for (key, slot) in changes.iter() {
             match slot.value() {
-                Some(value) => map.insert(key.clone(), value.into()),
-                None => map.remove(key),
+                Some(value) => map.insert(Box::from(&**key), value.into()),
+                None => map.remove(&**key),
             };
         }
         let key = PositionRow::key(()).bytes();

@@ -27,6 +27,7 @@ mod overlay;
 mod pairs;
 mod read;
 mod read_ahead;
+mod short_key;
 mod store;
 mod transaction;
 mod view;

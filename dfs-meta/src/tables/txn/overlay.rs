@@ -1,5 +1,6 @@
 //! The overlay: a sorted in-memory write buffer with tombstones, above a lower layer.
 
+use super::short_key::ShortKey;
 use std::{
     collections::{BTreeMap, btree_map},
     ops::Bound,
@@ -45,27 +46,28 @@ impl Slot {
 /// Changes by key.
 #[derive(Clone, Default)]
 pub(super) struct Overlay {
-    slots: BTreeMap<Box<[u8]>, Slot>,
+    slots: BTreeMap<ShortKey, Slot>,
     bytes: usize,
 }
 
 impl Overlay {
     /// The change to a key, or `None` if this layer has none.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Slot> {
-        self.slots.get(key)
+        self.slots.get(&ShortKey::of(key))
     }
 
     /// The changes in a range, in the order of their keys.
     pub(super) fn range(
         &self,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
-    ) -> btree_map::Range<'_, Box<[u8]>, Slot> {
-        self.slots.range::<[u8], _>(bounds)
+    ) -> btree_map::Range<'_, ShortKey, Slot> {
+        self.slots
+            .range((bounds.0.map(ShortKey::of), bounds.1.map(ShortKey::of)))
     }
 
     /// Applies a change. `New` over a tombstone becomes `Put`, because a lower layer may have the
     /// key. Deleting a `New` value leaves nothing.
-    pub(super) fn apply(&mut self, key: Box<[u8]>, slot: Slot) {
+    pub(super) fn apply(&mut self, key: ShortKey, slot: Slot) {
         let size = key.len() + slot.bytes() + CHANGE_OVERHEAD_BYTES;
         match self.slots.entry(key) {
             btree_map::Entry::Vacant(entry) => {
@@ -103,7 +105,7 @@ impl Overlay {
     }
 
     /// All changes, in the order of their keys.
-    pub(super) fn iter(&self) -> btree_map::Iter<'_, Box<[u8]>, Slot> {
+    pub(super) fn iter(&self) -> btree_map::Iter<'_, ShortKey, Slot> {
         self.slots.iter()
     }
 
@@ -185,8 +187,8 @@ impl Stack {
 mod tests {
     use super::*;
 
-    fn key() -> Box<[u8]> {
-        Box::from(&b"key"[..])
+    fn key() -> ShortKey {
+        ShortKey::of(b"key")
     }
 
     fn value() -> Box<[u8]> {
@@ -198,7 +200,7 @@ mod tests {
         let (mut stack, mut views) = (Stack::default(), Vec::new());
         for number in 0..1000_u32 {
             let mut change = Overlay::default();
-            change.apply(number.to_be_bytes().into(), Slot::New(value()));
+            change.apply(ShortKey::of(&number.to_be_bytes()), Slot::New(value()));
             stack.absorb(change);
             assert!(stack.layers().count() <= 10);
             views.push(stack.clone());

@@ -11,19 +11,25 @@ use crate::tables::{
     key::{Class, EndingId, Key, KeyRange},
     row::{self, Row},
     rows::{
-        BoundedRow, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, IndexRow, InodeRow, LinkRow,
-        Moment, QuotaRuleRow, TrashRow, UseRow,
+        BoundedRow, Claim, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, HistoryRow, IndexRow,
+        InodeRow, LinkRow, Moment, QuotaRuleRow, TrashRow, UseRow,
     },
     txn::{
         merge,
         overlay::{Overlay, Slot},
         read::{Direction, Each, Read, Rows},
+        short_key::ShortKey,
         view::View,
     },
     version::{End, Version, stamped, unstamped},
 };
 use dfs_proto::{attr::Attr, id::InodeId, name::Name, time::Timestamp};
-use std::{cell::Cell, env, sync::LazyLock};
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    env,
+    sync::LazyLock,
+};
 
 /// Whether to make the checks that only tests need. Users run the same build, and there an oversized command
 /// must not stop every master that applies it.
@@ -38,6 +44,12 @@ const SCANNED_MAX: usize = 4 * CHANGED_MAX;
 
 /// After this many changed rows, a command leaves all work that can wait to a later one.
 const STEP_ROWS: usize = 4096;
+
+/// The reads that a transaction remembers.
+const RECENT_READS: usize = 8;
+
+/// A key and its value, if it has one.
+type Found<'v> = (ShortKey, Option<&'v [u8]>);
 
 /// A transaction.
 pub struct Txn<'v> {
@@ -54,6 +66,11 @@ pub struct Txn<'v> {
     failure: Option<Damage>,
     /// The rows that range scans have passed.
     scanned: Cell<usize>,
+    /// The last reads from `below`, newest first. A removal reads its two rows ten times.
+    recent: RefCell<VecDeque<Found<'v>>>,
+    /// A claim, and the snapshot that already saves its process's older files. It is valid until the
+    /// trash or the snapshots change, whose rows are too large to decode for each removal of a batch.
+    pub(crate) trashed: Option<(Claim, Option<u32>)>,
 }
 
 impl<'v> Txn<'v> {
@@ -70,6 +87,8 @@ impl<'v> Txn<'v> {
             turnover: (0, 0),
             failure: None,
             scanned: Cell::new(0),
+            recent: RefCell::default(),
+            trashed: None,
         }
     }
 
@@ -286,7 +305,7 @@ impl<'v> Txn<'v> {
     /// Rolls back every change.
     pub fn forget(&mut self) {
         self.changes = Overlay::default();
-        self.era = None;
+        (self.era, self.trashed) = (None, None);
         (self.is_indexed, self.turnover) = (None, (0, 0));
     }
 
@@ -401,7 +420,10 @@ impl<'v> Txn<'v> {
     }
 
     fn apply(&mut self, key: Key<'_>, slot: Slot) {
-        self.changes.apply(Box::from(&*key.bytes()), slot);
+        if key == TrashRow::key(()) || key == HistoryRow::key(()) {
+            self.trashed = None;
+        }
+        self.changes.apply(ShortKey::of(&key.bytes()), slot);
     }
 
     /// The changes, to be applied.
@@ -441,10 +463,17 @@ fn extent_id(key: Key<'_>) -> Option<ExtentId> {
 
 impl Read for Txn<'_> {
     fn value(&self, key: &[u8]) -> Result<Option<&[u8]>, Damage> {
-        match self.changes.get(key) {
-            Some(slot) => Ok(slot.value()),
-            None => self.below.value(key),
+        if let Some(slot) = self.changes.get(key) {
+            return Ok(slot.value());
         }
+        let (short, mut recent) = (ShortKey::of(key), self.recent.borrow_mut());
+        if let Some((_, value)) = recent.iter().find(|(known, _)| *known == short) {
+            return Ok(*value);
+        }
+        let value = self.below.value(key)?;
+        recent.truncate(RECENT_READS - 1);
+        recent.push_front((short, value));
+        Ok(value)
     }
 
     fn visit(
