@@ -11,12 +11,36 @@ use dfs_meta::{
     tables::txn::interruptible,
 };
 use dfs_proto::{error::FsError, time::Timestamp};
-use tokio::sync::Semaphore;
+use std::{cell::Cell, time::Duration};
+use tokio::{sync::Semaphore, time::Instant};
 
 /// The reads that may wait for the disk at once. The log needs the other half of the runtime's threads.
 static READING: Semaphore = Semaphore::const_new(256);
 /// A command with this many changes waits for a checkpoint that is overdue.
 const BULK_ROWS_MIN: usize = 64;
+
+/// After work on the tables has taken the first time, batches are rehearsed for the second. Both affect only speed.
+const SLOW: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+
+thread_local! {
+    /// The end of the runtime thread's last slow wait for the tables.
+    static LAST_SLOW: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Awaits work on the tables, and notes whether it was slow.
+pub(crate) async fn timed<T>(work: impl Future<Output = T>) -> T {
+    let (began, done) = (Instant::now(), work.await);
+    if began.elapsed() >= SLOW.0 {
+        LAST_SLOW.set(Some(Instant::now()));
+    }
+    done
+}
+
+/// Whether the rehearsal of a batch pays. It doubles the batch's processor time, and the acquisition
+/// before it has loaded many of its rows.
+pub(crate) fn rehearses_batches(reader: &Reader) -> bool {
+    reader.is_large() || LAST_SLOW.get().is_some_and(|at| at.elapsed() < SLOW.1)
+}
 
 /// Runs repeatable `work` on this thread, unless it reads a stored row while the process is paging.
 pub(crate) fn if_cached<T>(work: impl FnOnce() -> T) -> Option<T> {
@@ -34,7 +58,7 @@ pub(crate) async fn aside<T: Send + 'static>(
         let _permit = permit;
         work(&reader)
     });
-    let done = threads::blocking(work).await;
+    let done = timed(threads::blocking(work)).await;
     done.map_err(|error| FsError::Unavailable(format!("reading the tables: {error}")))
 }
 

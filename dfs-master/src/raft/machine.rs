@@ -86,6 +86,8 @@ impl Tables {
     /// Requests the rows of the entries after `index`. The leader has read them for many sessions at
     /// once, so a follower that reads one at a time would fall behind.
     fn read_ahead(&mut self, index: u64) {
+        let with_batches = paged::rehearses_batches(&self.shared.reader);
+        let is_batch = |command: &Command| matches!(command.act, Act::Batch(..));
         for (entry, _) in &*self.shared.recent.lock() {
             let ahead = our_index(entry.log_id.index);
             if ahead > index + AHEAD_ENTRIES {
@@ -93,6 +95,7 @@ impl Tables {
             }
             if let EntryPayload::Normal(packet) = &entry.payload
                 && ahead > index.max(self.requested)
+                && (with_batches || !packet.commands.iter().all(is_batch))
             {
                 self.requested = ahead;
                 let (reader, commands) = (self.shared.reader.clone(), Arc::clone(&packet.commands));
@@ -147,7 +150,7 @@ async fn prepare(
         return Ok(prepared);
     }
     let (reader, commands) = (reader.clone(), Arc::clone(commands));
-    threads::blocking(move || reader.prepare(to, &commands)).await
+    paged::timed(threads::blocking(move || reader.prepare(to, &commands))).await
 }
 
 fn image(reader: &Reader) -> io::Result<TakenImage> {

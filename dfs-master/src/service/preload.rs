@@ -51,6 +51,7 @@ pub(crate) async fn preloaded(leadership: &Leadership, request: Call) -> Result<
         | Call::Late { .. } => {
             paged::if_cached(|| load(reader, &request, Timestamp::EPOCH)).is_some()
         }
+        Call::Batch { .. } if !paged::rehearses_batches(reader) => true,
         _ => !paging::is_active(),
     };
     if is_ready {
