@@ -6,6 +6,7 @@ mod acquire;
 mod behind;
 mod commands;
 mod faults;
+mod hot;
 mod late;
 mod locks;
 mod recalls;
@@ -15,6 +16,7 @@ mod sharing;
 mod stalls;
 mod tap;
 mod tapped;
+mod transfers;
 mod unstored;
 
 use crate::in_process::Cluster;
