@@ -35,6 +35,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # scripts/release reads the commit of the previous release.
+          fetch-depth: 0
       - name: Install the tools
         run: |
           rustup toolchain install stable --profile minimal --no-self-update

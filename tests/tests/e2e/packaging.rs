@@ -223,12 +223,14 @@ fn in_repository(script: &str) {
     shell::ok(&format!(
         r#"cd '{}'; mkdir sources; (cd '{}'; cp --parents scripts/release Cargo.toml {{.,fuzz}}/Cargo.lock "$OLDPWD/sources")
         cd sources; unset DFS_BIN CARGO_TARGET_DIR; export GIT_CONFIG_GLOBAL=/dev/null
-        printf '# Changelog\n\n## Unreleased\n\n- A change.\n\n## 0.0.1\n\n- Another.\n' > CHANGELOG.md
+        printf '# Changelog\n\n## 0.0.1 - 2000-01-02\n\n- Another.\n' > CHANGELOG.md
         printf '#!/bin/sh\nmkdir -p $4/container; echo $2 > $4/dfs.deb; ls -d $4/dfs.deb $4/container' > scripts/package
         chmod +x scripts/package
         commit() {{ git add .; git -c user.name=a -c user.email=a@example.invalid commit -qm change; }}
         refuses() {{ if scripts/release "${{@:2}}" 2> ../error; then false; else grep "$1" ../error; fi; }}
-        git init -q; commit; set -x
+        record() {{ install -D Cargo.toml "tests/released/$(git rev-parse --short "$1")/cluster.tar.zst"; commit; }}
+        change() {{ sed -i '2a ## Unreleased\n\n- A change.\n' CHANGELOG.md; commit; }}
+        git init -q; commit; record HEAD; change; set -x
         {script}"#,
         folder.path().display(),
         top().display()
@@ -241,7 +243,7 @@ fn a_release_sets_the_version_and_then_builds_with_checksums() {
         r#"crates=$(grep -h -A1 '^name = "dfs-' {.,fuzz}/Cargo.lock | grep ^version | grep -vc '"0.0.0"')
         scripts/release 99.0.0 --out ../out | grep 'git commit'
         [ ! -e ../out ]
-        grep -x '## 99.0.0' CHANGELOG.md
+        grep -xE '## 99.0.0 - [0-9]{4}-[0-9]{2}-[0-9]{2}' CHANGELOG.md
         [ "$(git diff | grep -c '^+version = "99.0.0"')" = $((crates + 1)) ]
         refuses 'commit or remove' 99.0.0
         commit
@@ -263,6 +265,17 @@ fn a_release_refuses_a_wrong_version_changelog_or_program() {
         sed -i '2a ## Unreleased\n\n### Fixed\n' CHANGELOG.md; commit
         refuses 'name a higher version' 99.0.0
         refuses 'is empty' 99.1.0"#,
+    );
+}
+
+#[test]
+fn a_release_needs_the_records_of_the_previous_one() {
+    in_repository(
+        r#"scripts/release 99.0.0; commit; released=$(git rev-parse HEAD); change
+        refuses 'lacks the records of 99.0.0' 99.1.0; git diff --exit-code
+        record HEAD; refuses 'lacks the records of 99.0.0' 99.1.0
+        record $released; scripts/release 99.1.0
+        rm -r tests/released; commit; refuses 'lacks the records of 99.0.0' 99.1.0"#,
     );
 }
 
