@@ -46,7 +46,10 @@ def table(part: str, dfs: Result, peers: list[Result]) -> str:
         cells = [rounded(figure.value) if figure else "failed" for figure in (own, *theirs)]
         lines.append(line(row.partition("_")[2], own.unit, *cells, rounded(lead) if lead else ""))
     means = [rounded(statistics.geometric_mean(column)) if column else "" for column in (*leads, best)]
-    return "\n".join([*lines, line("**speed of dfs, geometric mean**", "", "", *means)])
+    medians = [rounded(statistics.median(column)) if column else "" for column in (*leads, best)]
+    lines.append(line("**speed of dfs, geometric mean**", "", "", *means))
+    lines.append(line("**speed of dfs, median row**", "", "", *medians))
+    return "\n".join(lines)
 
 
 def main() -> int:

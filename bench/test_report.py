@@ -9,6 +9,7 @@ import unittest
 from pathlib import Path
 from xml.etree import ElementTree
 
+import networks
 from compare_peers import Plan
 from suite.report import BEGIN, CHART, END, NORMAL, PAGE, Comparison, publish
 from suite.results import Figure, Result, combined, rounded
@@ -89,8 +90,17 @@ class Report(unittest.TestCase):
         for name in SUITES["aged"]:
             del self.peers[0].figures[name]
         page = self.page()
-        self.assertIn("| `together` | 0.250 (0 of 15) | 0.500 (0 of 15) | 2.50 (14 of 14) | 2.50 (14 of 15) |", page)
-        self.assertIn("| `aged` | 0.250 (0 of 10) | 0.500 (0 of 10) | no rows | 5.00 (10 of 10) |", page)
+        self.assertIn("| 0.500 / 0.500 (0 of 15) | 2.50 / 2.50 (14 of 14) | 2.50 / 5.00 (14 of 15) |", page)
+        self.assertIn("| `aged` | 0.250 / 0.250 (0 of 10) | 0.500 / 0.500 (0 of 10) | no rows | 5.00 / 5.00 (10", page)
+
+    def test_an_extreme_row_lifts_the_mean_but_not_the_median(self) -> None:
+        self.dfs.figures["seqwrite"].value *= 2 ** len(ROWS)
+        page = self.page()
+        self.assertIn("rows** | % of ext4 | 100 | 50.0 | 50.0 | 10.0 | 5.00 | 5.00 |", page)
+        self.assertIn("| **Median row** | % of ext4 | 100 | 25.0 | 50.0 | 10.0 | 5.00 | 2.50 |", page)
+        table = networks.table("vpn", self.dfs, self.peers)
+        self.assertIn("geometric mean** |  |  | 5.00 | 10.0 | 5.00 |", table)
+        self.assertIn("median row** |  |  | 2.50 | 5.00 | 2.50 |", table)
 
     def test_bars_are_proportional_to_speed(self) -> None:
         self.page()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from .chart import chart
 from .harness import SIZES
-from .results import Result, WrongResult, mean_speed, replace, rounded, shared_rows, speed
+from .results import Result, WrongResult, mean_speed, median_speed, replace, rounded, shared_rows, speed
 from .rows import GROUPS, NORMAL_ROWS, ROWS, SUITES
 
 PAGE, CHART, NORMAL = Path("docs/benchmarks.md"), Path("docs/benchmarks.svg"), Path("dfs-cli/src/bench/normal.rs")
@@ -89,6 +89,10 @@ def table(comparison: Comparison) -> str:
         means = [100 * mean_speed(result, comparison.base, shared) for result in results]
         title, unit = f"**Geometric mean of {len(shared)} rows**", f"% of {comparison.base.label}"
         lines.append(line(title, unit, *map(rounded, means), f"{means[1] / max(means[3:]):.2f}"))
+        medians = [100 * median_speed(result, comparison.base, shared) for result in results]
+        # A ratio of two medians would compare different rows.
+        lead = median_speed(comparison.dfs, results[means.index(max(means[3:]), 3)], shared)
+        lines.append(line("**Median row**", unit, *map(rounded, medians), f"{lead:.2f}"))
     return "\n".join(lines)
 
 
@@ -97,7 +101,8 @@ def pair_cell(dfs: Result, other: Result, rows: list[str]) -> str:
     if not shared:
         return "no rows"
     ahead = sum(speed(dfs.figures[name], other.figures[name]) > 1 for name in shared)
-    return f"{rounded(mean_speed(dfs, other, shared))} ({ahead} of {len(shared)})"
+    mean, median = mean_speed(dfs, other, shared), median_speed(dfs, other, shared)
+    return f"{rounded(mean)} / {rounded(median)} ({ahead} of {len(shared)})"
 
 
 def pair_table(comparison: Comparison) -> str:
@@ -154,11 +159,13 @@ def section(comparison: Comparison) -> str:
     )
     gaps = (
         'A cell says "wrong" if the check of the result failed, "hung" after the time limit, and "failed" after '
-        "another error. One such pass suffices. The chart and the table's last line omit that row for all systems."
+        "another error. One such pass suffices. The chart and the table's last two lines omit that row for all systems. "
+        "Those lines compare dfs with the peer that has the best mean."
     )
     pairs = (
-        "The next table has the speed of dfs with three masters relative to each other system. Each figure is the "
-        "geometric mean of the rows that both completed. The brackets count those in which dfs is faster."
+        "The next table has the speed of dfs with three masters relative to each other system. Each cell has the "
+        "geometric mean of the rows that both completed, and then the median row. "
+        "The brackets count the rows in which dfs is faster."
     )
     image = f"![Speed of dfs and its peers in each group of the table below]({CHART.name})"
     setup = "\n".join(wrapped(item, "  ") for item in method(comparison))

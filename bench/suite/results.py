@@ -101,6 +101,11 @@ def mean_speed(result: Result, base: Result, rows: Iterable[str]) -> float:
     return statistics.geometric_mean(speed(result.figures[name], base.figures[name]) for name in rows)
 
 
+def median_speed(result: Result, base: Result, rows: Iterable[str]) -> float:
+    """Returns the speed in the median row, which a few extreme rows cannot lift as they lift the mean."""
+    return statistics.median(speed(result.figures[name], base.figures[name]) for name in rows)
+
+
 def rounded(value: float, digits: int = 3) -> str:
     """Formats that many significant digits, without an exponent."""
     short = f"{value:.{digits - 1}e}"
