@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The mishaps of the rehearsal. Each returns when its cause has ended, and repairs nothing in dfs.
-# shellcheck source=cluster.sh
-. "${BASH_SOURCE[0]%/*}/cluster.sh"
+# shellcheck source=programs.sh
+. "${BASH_SOURCE[0]%/*}/programs.sh"
 
 draw_victims() {
     local daemons=(master minion) clients=(near far third) times=(5 45 100) at=$((RANDOM % 3))
@@ -10,7 +10,8 @@ draw_victims() {
 }
 
 lasts() { say "$* for $seconds s"; sleep "$seconds"; }
-serving_process() { pgrep -P "$(pgrep -of "^$root/$client/bin/dfs-fuse")"; }
+supervisor() { pgrep -of "^$root/$client/bin/dfs-fuse"; }
+serving_process() { pgrep -P "$(supervisor)"; }
 
 freeze() { # PID TEXT
     kill -STOP "$1"
@@ -50,7 +51,53 @@ mishap_killed_cluster() {
     for name in "${servers[@]}"; do start_server "$name"; done
 }
 
-# A kill would give EIO to the changing calls in flight. The group `handover` covers that.
+# Appends numbers until a call fails or the programs pause. The local file `synced` gets the acknowledged ones.
+append_synced() { # FILE
+    local number=0
+    while [ ! -e "$root/users.pause" ] && echo $((++number)) >> "$1" && sync "$1"; do
+        echo "$number" >> "$root/synced"
+    done
+}
+
+kill_mount() { # COMMAND that brings the mount back, PID...
+    local file=appended-$SECONDS appender witness=$near
+    [ "$client" != near ] || witness=$third
+    # git syncs too little to survive a crash on any file system, so it rests.
+    ask_to_pause git
+    until_paused git
+    dfs_on "$client" sync "${mounts[$client]}"
+    : > "$root/synced"
+    append_synced "${mounts[$client]}/$file" &
+    appender=$!
+    within "$patience" grep -qx 10 "$root/synced"
+    # A stopped supervisor starts no successor.
+    kill -STOP "${@:2}"
+    ask_to_pause "${programs[@]}"
+    kill -KILL "${@:2}"
+    until_paused "${programs[@]}"
+    within "$patience" has_ended "$appender"
+    [ "$client" != near ] || abort_postgres
+    "$1"
+    [ "$client" != near ] || start_postgres "$near/database"
+    cmp -n "$(wc -c < "$root/synced")" "$root/synced" "$witness/$file"
+    rm "$root"/*.pause
+}
+
+mount_again() {
+    on "$client" umount -cl "${mounts[$client]}"
+    start_mount "$client"
+}
+
+mishap_crashed_mount() {
+    say "the serving process of the mount of $client is killed"
+    kill_mount true "$(serving_process)"
+}
+
+mishap_killed_mount() {
+    say "both processes of the mount of $client are killed"
+    kill_mount mount_again "$(supervisor)" "$(serving_process)"
+}
+
 mishap_reloaded_mount() {
     say "the mount of $client is reloaded"
     dfs_on "$client" reload "${mounts[$client]}"
