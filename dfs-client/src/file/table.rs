@@ -133,9 +133,9 @@ impl Table {
         add_handle(&mut self.files.lock(), inode)
     }
 
-    /// Returns the right to open a file that is neither held nor in a request.
-    pub(crate) fn try_begin_open(self: &Arc<Self>, inode: InodeId) -> Option<Opening> {
-        let is_free = self.files.lock().begin_first_open(inode);
+    /// Returns a rename's right to open a file that is neither held nor in a request.
+    pub(crate) fn try_begin_rename(self: &Arc<Self>, inode: InodeId) -> Option<Opening> {
+        let is_free = self.files.lock().begin_rename(inode);
         is_free.then(|| Opening {
             table: self.clone(),
             inode,

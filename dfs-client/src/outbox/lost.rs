@@ -167,7 +167,7 @@ impl State {
     }
 }
 
-/// The losses of a client. Pure.
+/// The losses of a client.
 #[derive(Debug, Default)]
 pub(crate) struct Losses(Mutex<State>);
 

@@ -35,6 +35,8 @@ enum Stage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Request {
     Open,
+    /// A rename may fail to open the file, so an acquisition must not leave the file to it.
+    Rename,
     Close,
 }
 
@@ -153,9 +155,15 @@ impl<F> Stages<F> {
         })
     }
 
-    /// Like [`Stages::begin_open`], for an open that may not happen. It must not replace an unreported close.
-    pub(super) fn begin_first_open(&mut self, inode: InodeId) -> bool {
-        self.edit(inode, |entry| entry.held.is_none()) && self.begin_open(inode)
+    /// Begins a rename that may open a file, unless the table knows that file.
+    pub(super) fn begin_rename(&mut self, inode: InodeId) -> bool {
+        self.edit(inode, |entry| {
+            let is_free = entry.is_empty();
+            if is_free {
+                entry.request = Some(Request::Rename);
+            }
+            is_free
+        })
     }
 
     /// Ends an open or a close. A failed close returns its file.

@@ -45,32 +45,25 @@ impl Dfs {
         session: &Arc<Session>,
         change: &Change,
     ) -> Result<(Reply<Changed>, Option<u64>), Error> {
-        // An acquisition leaves a file that is being opened to its opener, and a rename may fail.
-        let opening = self
-            .claimed_by(change)
-            .and_then(|opening| Some((opening, self.core.closing.try_read().ok()?)));
-        let (master, file) = (
-            &self.core.master,
-            opening.as_ref().map(|(one, _)| one.inode),
-        );
-        let (renamed, opened) = master
+        let (core, opening) = (&self.core, self.claimed_by(change));
+        let file = opening.as_ref().map(|opening| opening.inode);
+        let (renamed, opened) = core
+            .master
             .change_and_open(session, change.clone(), file)
             .await?;
         let mut stamp = None;
-        match opened.map(|opened| opened.map(|reply| *reply)) {
-            Some(Ok(Reply { source, answer, .. })) => {
-                self.core.attrs.learn(&answer.attr, source, self.now());
-                let held = self.table.add(&self.core, session, answer, source.index);
+        match (opened, &renamed.answer) {
+            (Some(Ok(view)), _) => {
+                let Reply { source, answer, .. } = *view;
+                core.attrs.learn(&answer.attr, source, self.now());
+                let held = self.table.add(core, session, answer, source.index);
                 stamp = self.fresh_handle(held).ok().and(source.stamp);
             }
-            Some(Err(_)) => {
-                let close = Change::Close {
-                    inodes: Vec::from_iter(file),
-                };
-                // The rename has succeeded, and the end of the session closes the file too.
-                let _ = Box::pin(master.change(session, close)).await;
+            (Some(Err(_)), Changed::Renamed { attr, .. }) => {
+                (self.table).add_acquired(core, session, (attr, None), renamed.source.index);
+                self.table.let_go(attr.inode);
             }
-            None => {}
+            _ => {}
         }
         Ok((renamed, stamp))
     }
@@ -94,6 +87,6 @@ impl Dfs {
                 .iter()
                 .any(|one| self.try_getattr(**one).is_none())
             && !self.core.master.backlog.is_pending();
-        is_claim.then(|| self.table.try_begin_open(attr.inode))?
+        is_claim.then(|| self.table.try_begin_rename(attr.inode))?
     }
 }

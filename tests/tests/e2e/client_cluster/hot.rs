@@ -13,6 +13,7 @@ use dfs_proto::{
     id::InodeId,
     service::{MasterRequest, MasterResponse},
 };
+use dfs_tests::wait::{PATIENCE, eventually};
 
 /// Two clients, and a hot directory with the files 0 to 19, which neither holds open.
 async fn queue() -> (Tapped, [Dfs; 2], InodeId) {
@@ -23,6 +24,9 @@ async fn queue() -> (Tapped, [Dfs; 2], InodeId) {
     for (number, dfs) in producers.iter().cycle().take(20).enumerate() {
         let text = number.to_string();
         put(dfs, queue, &text, text.as_bytes()).await.unwrap();
+    }
+    for dfs in producers {
+        dfs.shutdown(PATIENCE).await.unwrap();
     }
     for dfs in &clients {
         dfs.getattr(queue).await.unwrap();
@@ -133,11 +137,14 @@ async fn a_rename_closes_a_file_whose_view_it_does_not_get() {
         claim(&ours, queue, "0", "mine").await,
         tapped.cluster.sessions().await[0],
     );
-    let open = tapped
-        .cluster
-        .leader()
-        .reader
-        .opens(session, InodeId(0), 99);
-    assert!(!open.unwrap().contains(&file));
+    let reader = &tapped.cluster.leader().reader;
+    let is_open = || {
+        reader
+            .opens(session, InodeId(0), 99)
+            .unwrap()
+            .contains(&file)
+    };
+    assert!(is_open());
+    eventually("the close", async || !is_open()).await;
     assert_eq!(content(&ours, file).await, b"0");
 }

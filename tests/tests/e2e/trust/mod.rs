@@ -1,4 +1,4 @@
-//! Tests identities, TLS and capabilities: the invariants T1 to T11 of ARCHITECTURE.md.
+//! Tests identities, TLS and capabilities: the invariants T1 to T11 of docs/reference/security.md.
 
 #![expect(clippy::unwrap_used, reason = "a test may stop where it is")]
 
