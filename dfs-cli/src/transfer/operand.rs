@@ -8,13 +8,16 @@ use super::{
 };
 use crate::{place::Place, text::printable};
 use dfs_proto::{attr::FileKind, name::Name};
-use nix::errno::Errno;
+use nix::{
+    errno::Errno,
+    fcntl::{FcntlArg, OFlag, fcntl},
+};
 use std::{
     ffi::OsStr,
     fs::{self, File},
     io::{self, Error, ErrorKind, Result},
     os::{
-        fd::AsFd,
+        fd::{AsFd, OwnedFd},
         unix::{ffi::OsStrExt, fs::FileTypeExt},
     },
     path::{Path, PathBuf},
@@ -26,6 +29,19 @@ const LINKS_MAX: u32 = 40;
 
 /// A directory, and perhaps a name in it.
 type Found = (Arc<dyn Directory>, Option<Name>);
+
+/// Duplicates standard input, unless the caller has closed it: an empty file must not replace the target then.
+/// Rust's runtime reopens a closed descriptor on /dev/null with `O_RDWR`, whereas `< /dev/null` only reads.
+fn standard_input() -> Result<OwnedFd> {
+    let is_null = fs::read_link("/proc/self/fd/0").is_ok_and(|path| path == Path::new("/dev/null"));
+    let flags = OFlag::from_bits_retain(fcntl(io::stdin(), FcntlArg::F_GETFL)?);
+    if is_null && flags.contains(OFlag::O_RDWR) {
+        return Err(Error::other(
+            "standard input is closed; for an empty file, add `< /dev/null`",
+        ));
+    }
+    io::stdin().as_fd().try_clone_to_owned()
+}
 
 /// The way to an operand's files.
 #[derive(Clone)]
@@ -76,7 +92,7 @@ impl Operand {
             (Route::Local, b"-" | b"/dev/stdout") if writes => {
                 io::stdout().as_fd().try_clone_to_owned()
             }
-            (Route::Local, b"-" | b"/dev/stdin") => io::stdin().as_fd().try_clone_to_owned(),
+            (Route::Local, b"-" | b"/dev/stdin") => standard_input(),
             (Route::Local, _) => {
                 let is_descriptor = ["/dev/fd", "/dev/stderr", "/proc/self/fd"]
                     .iter()

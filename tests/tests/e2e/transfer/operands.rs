@@ -50,6 +50,14 @@ fn pipes_and_devices_are_read_and_written_in_place() {
 }
 
 #[test]
+fn a_closed_standard_input_replaces_no_file() {
+    let script = r#"echo old | dfs put - /file
+        refuses 'standard input is closed' sh -c 'dfs put - /file <&-'; test "$(dfs get /file)" = old
+        dfs put - /file < /dev/null; test -z "$(dfs get /file)""#;
+    unmounted("", script);
+}
+
+#[test]
 fn get_writes_nothing_outside_its_target() {
     let script = r#"mkdir -p tree/sub outside target/tree other; echo new | tee tree/file > tree/sub/file; dfs put -r tree /
         echo old > outside/file; cp -a outside before
