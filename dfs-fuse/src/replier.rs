@@ -70,7 +70,8 @@ impl Replier {
         (parent, name): (InodeId, &Name),
     ) -> Option<ReplyEntry> {
         let cache_grant = self.dfs.cache_grant();
-        match cache_grant.name(parent, name) {
+        let kept = cache_grant.name(parent, name);
+        match kept.or_else(|| cache_grant.hot_name(parent, name)) {
             Some(kept) => {
                 self.reply(reply, (parent, name), (&kept, &cache_grant));
                 None

@@ -539,13 +539,12 @@ impl Attrs {
         for name in &recall.names {
             self.forget_name(recall.inode, name);
         }
-        let was_permitted = self.permitted.forget(recall.inode);
         let mut inodes = self.inodes.lock();
         let known = inodes.peek_mut(&recall.inode)?;
         known.stamp = None;
         known.parent = None;
         let alone = !recall.content && !recall.whole && recall.names.is_empty();
-        known.granted.take_if(|_| alone || was_permitted)
+        known.granted.take_if(|_| alone)
     }
 
     /// Records a recall of the write lease on a file that is not open yet.

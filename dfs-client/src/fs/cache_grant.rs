@@ -208,28 +208,26 @@ impl CacheGrant<'_> {
         let same = |known: &Kept| known.attr.as_ref().map(|attr| attr.inode) == inode;
         known.filter(same).unwrap_or_else(|| {
             let attr = answered.map(|attr| self.attr_or(attr));
-            let name_for = attr
-                .as_ref()
-                .and_then(|(attr, _)| self.hot_name(parent, name, attr));
             Kept {
                 attr_for: attr.as_ref().map_or(Duration::ZERO, |(_, left)| *left),
                 attr: attr.map(|(attr, _)| attr),
-                name_for: name_for.unwrap_or_default(),
+                name_for: Duration::ZERO,
             }
         })
     }
 
-    /// The lifetime of a hot directory's name. The kernel also takes the owner from a lookup.
-    fn hot_name(&self, parent: InodeId, name: &Name, attr: &Attr) -> Option<Duration> {
+    /// Resolves the name of a hot directory for one step of a path. Of the attributes, only the owner and
+    /// the mode are current.
+    ///
+    /// The kernel must not cache the name. It takes the owner from a lookup, and may discard one reply.
+    pub fn hot_name(&self, parent: InodeId, name: &Name) -> Option<Kept> {
         let attrs = &self.dfs.core.attrs;
-        let (known, _, owner_for) = attrs.permissions(attr.inode, self.now)?;
-        let (named, name_for) = attrs.name(parent, name, self.now)?;
-        (named == Some(attr.inode) && known.ownership == (attr.uid, attr.gid, attr.mode)).then(
-            || {
-                attrs.note_granted(attr.inode, parent, name);
-                self.limit(name_for.min(owner_for))
-            },
-        )
+        let attr = attrs.old_attr(attrs.name(parent, name, self.now)?.0?)?;
+        let (known, _) = attrs.permissions(attr.inode, self.now)?;
+        (known.ownership == (attr.uid, attr.gid, attr.mode)).then(|| Kept {
+            attr: Some(attr),
+            ..Kept::default()
+        })
     }
 }
 

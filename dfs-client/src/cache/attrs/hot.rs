@@ -28,11 +28,6 @@ impl Permitted {
             changes: Recalls::default(),
         }
     }
-
-    /// Drops a directory, and returns whether it was known.
-    pub(super) fn forget(&self, inode: InodeId) -> bool {
-        self.known.lock().pop(&inode).is_some()
-    }
 }
 
 /// A local change that may alter a directory's permissions. Its end invalidates them, also in replies in flight.
@@ -46,18 +41,18 @@ impl Drop for Altering<'_> {
 }
 
 impl Attrs {
-    /// Returns a directory's leased permissions, with their source and remaining validity.
+    /// Returns a directory's leased permissions, with their source.
     pub(crate) fn permissions(
         &self,
         inode: InodeId,
         now: Duration,
-    ) -> Option<(Permissions, Source, Duration)> {
+    ) -> Option<(Permissions, Source)> {
         let (permissions, source, at) = self.permitted.known.lock().get(&inode)?.clone();
         let keeps = |stamp: &u64| {
             self.recalls.keeps(inode, *stamp) && self.permitted.changes.keeps(inode, *stamp)
         };
-        let left = self.left(source.stamp.filter(keeps), at, now)?;
-        Some((permissions, source, left))
+        self.left(source.stamp.filter(keeps), at, now)?;
+        Some((permissions, source))
     }
 
     pub(crate) fn learn_permissions(
@@ -67,15 +62,7 @@ impl Attrs {
         source: Source,
         now: Duration,
     ) {
-        let gone = self
-            .permitted
-            .known
-            .lock()
-            .push(inode, (found, source, now));
-        let gone = gone.filter(|(gone, _)| *gone != inode);
-        if let Some((parent, name)) = gone.and_then(|(gone, _)| self.place(gone)) {
-            self.cache_holder.forget_name(parent, &name);
-        }
+        self.permitted.known.lock().put(inode, (found, source, now));
     }
 
     /// Hold the result during a change of an inode's mode, owner or ACL.

@@ -34,8 +34,7 @@ impl Dfs {
             let Reply { source, answer, .. } = Box::pin(master.permissions(inode)).await?;
             attrs.learn_permissions(inode, answer, source, self.now());
         }
-        let (permissions, source, _) = attrs.permissions(inode, self.now())?;
-        is_hot.then_some((permissions, source))
+        attrs.permissions(inode, self.now()).filter(|_| is_hot)
     }
 
     /// Sends a rename. A small file that moves to a hot directory is probably claimed, and will be read

@@ -104,9 +104,9 @@ async fn a_hot_directorys_name_and_permissions_last_until_any_client_changes_the
         let cached = || {
             let grant = ours.cache_grant();
             let kept = grant.name_or(root, &text, Some(attr.clone()));
-            assert!(kept.attr_for.is_zero());
+            assert!(kept.attr_for.is_zero() && kept.name_for.is_zero());
             [
-                !kept.name_for.is_zero(),
+                grant.hot_name(root, &text).is_some(),
                 grant.has_no_acl(queue, AclKind::Access),
             ]
         };
