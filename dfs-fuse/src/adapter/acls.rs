@@ -36,6 +36,7 @@ impl Adapter {
         let work = async move {
             squash.check(asked.inode, Need::Xattr(&name)).await?;
             let known = dfs.getattr(asked.inode).await?;
+            caller.check_acl_change(&known)?;
             let clear_sgid = kind == AclKind::Access && caller.acl_clears_set_group(&known, &value);
             let set = dfs.setxattr(asked.inode, name, value, XattrMode::Any, clear_sgid);
             set.await?;

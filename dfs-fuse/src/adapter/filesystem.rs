@@ -437,7 +437,7 @@ impl Filesystem for Adapter {
     fn removexattr(&self, request: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         once!(self, request, reply, [inode]);
         self.note(request);
-        self.remove_xattr(inode, name, reply);
+        self.remove_xattr(request, inode, name, reply);
     }
 
     fn getlk(

@@ -11,7 +11,7 @@
 use crate::ids;
 use dfs_host::procfs::{self, status_field};
 use dfs_proto::attr::{Attr, FileKind, GROUP_EXECUTES, SET_GROUP, SET_USER, SetAttr};
-use dfs_proto::service::User;
+use dfs_proto::{error::FsError, service::User};
 use fuser::Request;
 
 /// The capability to change ownership.
@@ -96,6 +96,13 @@ impl Requester {
         let status = self.status().unwrap_or_default();
         let gives_away = what.owner && !what.times && what.mode.is_none();
         has_capability(&status, CAP_FOWNER) || gives_away && has_capability(&status, CAP_CHOWN)
+    }
+
+    /// Fails unless the caller may set or remove an ACL. Must be called before the reply.
+    pub(super) fn check_acl_change(self, known: &Attr) -> Result<(), FsError> {
+        let is_privileged = || has_capability(&self.status().unwrap_or_default(), CAP_FOWNER);
+        let may = self.is_root() || self.uid == Some(known.uid) || is_privileged();
+        may.then_some(()).ok_or(FsError::NotPermitted)
     }
 
     /// Reads the calling thread's status, which is valid until the reply. The read takes

@@ -1,10 +1,12 @@
 //! Extended attribute requests other than ACLs, and statfs.
 
+use super::requester::Requester;
 use super::shared::{Adapter, STATFS_BLOCK_BYTES, asked, done};
 use super::squash::Need;
 use crate::metrics::Verb;
 use crate::top;
 use bytes::Bytes;
+use dfs_proto::attr::AclKind;
 use dfs_proto::{change::XattrMode, mount::PIN_XATTR};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyStatfs, ReplyXattr, Request};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
@@ -43,12 +45,21 @@ impl Adapter {
     }
 
     /// Removes an attribute or an ACL.
-    pub(super) fn remove_xattr(&self, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let asked = asked(Verb::Removexattr, inode);
+    pub(super) fn remove_xattr(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        name: &OsStr,
+        reply: ReplyEmpty,
+    ) {
+        let (asked, caller) = (asked(Verb::Removexattr, inode), Requester::of(request));
         let name = Bytes::copy_from_slice(name.as_bytes());
         let (dfs, squash) = (self.dfs.clone(), self.squash());
         let work = async move {
             squash.check(asked.inode, Need::Xattr(&name)).await?;
+            if AclKind::of(&name).is_some() && !caller.is_root() {
+                caller.check_acl_change(&dfs.getattr(asked.inode).await?)?;
+            }
             dfs.removexattr(asked.inode, name).await
         };
         self.answers.later(asked, reply, work, done);

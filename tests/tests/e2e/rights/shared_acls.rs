@@ -3,6 +3,7 @@
 use dfs_tests::{cluster::Cluster, kernel, shell};
 use std::{
     fs::{self, Permissions},
+    os::fd::AsRawFd,
     os::unix::fs::{MetadataExt, PermissionsExt, chown},
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
@@ -140,6 +141,29 @@ mod as_root {
             let left = fs::metadata(file(&here)).expect("is there");
             assert_eq!(left.mode() & 0o777, 0o600, "round {round}");
         }
+        cluster.end();
+    }
+
+    #[test]
+    fn a_former_owner_changes_no_acl() {
+        let (cluster, [here, there]) = two_mounts();
+        let file = fs::File::create(here.join("file")).expect("made");
+        // This path causes no lookup, so the kernel checks the owner that it has.
+        let open = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        for removes in [false, true] {
+            chown(&open, Some(STRANGER), None).expect("given");
+            kernel::as_user(STRANGER, || kernel::set_xattr(&open, ACCESS, &list(4))).expect("set");
+            chown(there.join("file"), Some(0), None).expect("taken");
+            let changed = kernel::as_user(STRANGER, || match removes {
+                true => kernel::remove_xattr(&open, ACCESS),
+                false => kernel::set_xattr(&open, ACCESS, &list(7)),
+            });
+            assert_eq!(
+                changed.expect_err("refused").raw_os_error(),
+                Some(libc::EPERM)
+            );
+        }
+        drop(file);
         cluster.end();
     }
 
