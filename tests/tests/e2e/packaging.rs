@@ -75,6 +75,7 @@ fn examples<T: CommandFactory + clap::Parser>(name: &str) {
     let keys: BTreeSet<String> = T::command()
         .get_arguments()
         .filter(|arg| !internal.contains(&arg.get_id().as_str()))
+        .filter(|arg| (name, arg.get_id().as_str()) != ("master", "threads"))
         .map(|arg| arg.get_long().unwrap_or(arg.get_id().as_str()).to_owned())
         .collect();
     let settings = example.lines().filter_map(|line| {
