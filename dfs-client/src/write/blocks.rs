@@ -170,7 +170,7 @@ impl Blocks {
         let (loads, rides) = (loads(segments), sync && self.may_ride());
         let parts = loads
             .iter()
-            .map(|load| self.send_load(share.for_load(load), session, (owner, load), rides));
+            .map(|load| self.send_load(share, session, (owner, load), rides));
         let mut sent = Sent {
             extents: Vec::new(),
             places: Vec::new(),
@@ -201,15 +201,14 @@ impl Blocks {
         sync: bool,
     ) -> Result<(Arc<OpenBlock>, Acknowledged), Error> {
         let until = Instant::now() + self.timeout;
-        let window = timeout_at(until, share.window.acquire_many(load.bytes));
-        let Ok(Ok(_window)) = window.await else {
+        let Ok(Some(admitted)) = timeout_at(until, share.admit(load)).await else {
             let (waited_for, after) = ("appends before this one".to_owned(), self.timeout);
             return Err(Error::TimedOut { waited_for, after });
         };
         let mut avoid: Vec<MinionId> = Vec::new();
         let mut wait = Duration::ZERO;
         loop {
-            let room = self.room(share, session, (owner, load.bytes), &avoid);
+            let room = self.room(admitted.share, session, (owner, load.bytes), &avoid);
             let (block, reserved) = room.await?;
             self.minions.note_transfer(&self.runtime);
             let first = self.pieces.fetch_add(1024, Ordering::Relaxed);
@@ -218,6 +217,7 @@ impl Blocks {
             let failure = match sent.await {
                 Ok(acknowledged) => {
                     self.starved.lock().remove(&owner.policy);
+                    share.note_sent(&admitted, began.elapsed());
                     if sync {
                         self.note_ride(began.elapsed());
                     }
