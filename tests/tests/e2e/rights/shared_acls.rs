@@ -147,13 +147,14 @@ mod as_root {
     #[test]
     fn a_former_owner_changes_no_acl() {
         let (cluster, [here, there]) = two_mounts();
-        let file = fs::File::create(here.join("file")).expect("made");
+        fs::create_dir(here.join("dir")).expect("made");
+        let file = fs::File::open(here.join("dir")).expect("opens");
         // This path causes no lookup, so the kernel checks the owner that it has.
-        let open = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        let open = PathBuf::from(format!("/proc/self/fd/{}/", file.as_raw_fd()));
         for removes in [false, true] {
             chown(&open, Some(STRANGER), None).expect("given");
             kernel::as_user(STRANGER, || kernel::set_xattr(&open, ACCESS, &list(4))).expect("set");
-            chown(there.join("file"), Some(0), None).expect("taken");
+            chown(there.join("dir"), Some(0), None).expect("taken");
             let changed = kernel::as_user(STRANGER, || match removes {
                 true => kernel::remove_xattr(&open, ACCESS),
                 false => kernel::set_xattr(&open, ACCESS, &list(7)),
