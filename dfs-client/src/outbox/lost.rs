@@ -92,6 +92,8 @@ struct State {
     dropped: Option<Error>,
     /// The programs whose changes were set aside, until their next change of a name.
     programs: Vec<(u32, InodeId)>,
+    /// Those that have got their error only from a removal.
+    cleaners: Vec<(u32, InodeId)>,
     /// The names that those changes made, until the program makes or removes them again.
     names: HashMap<(u32, InodeId, Name), InodeId>,
     /// The folders that have those changes.
@@ -326,17 +328,33 @@ impl Losses {
 
     /// Fails once for a program whose changes were set aside, because its next change would build on them.
     /// Also stops its clean-up of their names, which may have another client's lock file by now.
+    ///
+    /// Programs ignore a failed removal, as git does for a temporary object. Their next rename, which would
+    /// publish a reference to the missing file, then fails too.
     pub(crate) fn check_program(&self, change: &Change) -> Result<(), Error> {
         let Some(Program { id, .. }) = Program::current() else {
             return Ok(());
         };
         let State {
-            programs, names, ..
+            programs,
+            cleaners,
+            names,
+            ..
         } = &mut *self.0.lock();
         let first = programs
             .extract_if(.., |(one, _)| *one == id)
             .last()
             .map(|(_, inode)| inode);
+        let first = match change {
+            Change::Unlink { .. } | Change::Rmdir { .. } | Change::Remove { .. } => {
+                first.inspect(|inode| cleaners.push((id, *inode)))
+            }
+            Change::Rename { .. } => {
+                let ignored = cleaners.extract_if(.., |(one, _)| *one == id).last();
+                first.or(ignored.map(|(_, inode)| inode))
+            }
+            _ => first,
+        };
         let named = match change {
             _ if names.is_empty() => None,
             Change::Rename { parent, name, .. } => names.get(&(id, *parent, name.clone())).copied(),
@@ -453,5 +471,27 @@ mod tests {
         losses.record_unapplied((0..=INODES_MAX as u64).map(InodeId), AT(1));
         let mut observer = Observer::opened_at(AT(99));
         assert!(losses.report(InodeId(5), &mut observer, AT(99)).is_err());
+    }
+
+    #[test]
+    fn a_program_that_ignores_a_failed_removal_cannot_publish_its_result() {
+        let (losses, parent, name) = (Losses::default(), InodeId::ROOT, Name::new(b"a").unwrap());
+        losses.0.lock().programs.push((7, InodeId(9)));
+        Program::enter(Some(Program {
+            id: 7,
+            uid: 0,
+            gid: 0,
+        }));
+        let removal = Change::removal(parent, name.clone(), false, None);
+        let rename = Change::Rename {
+            parent,
+            name: name.clone(),
+            new_parent: parent,
+            new_name: name,
+            mode: dfs_proto::change::RenameMode::Replace,
+        };
+        let passes =
+            [&removal, &removal, &rename, &rename].map(|one| losses.check_program(one).is_ok());
+        assert_eq!(passes, [false, true, false, true]);
     }
 }
