@@ -3,7 +3,6 @@
 //! A record exists until its [`Recorded`] is dropped. One store publishes it and one removes it, so a
 //! kill leaves no part of a record. Each process is a *generation*. A successor reads the records of
 //! the valid generation, writes its own, and then makes those valid with one store.
-//! docs/internals/handover.md has the layout.
 
 use crate::disk::SharedWords;
 use nix::sys::{

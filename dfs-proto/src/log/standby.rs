@@ -126,7 +126,7 @@ pub struct SnapshotPart {
     pub oldest: u32,
     /// The stream and offset of these bytes.
     pub at: StreamSpot,
-    /// Bytes of the row stream described in docs/internals/on-disk.md.
+    /// Bytes of the row stream described in dfs-meta/src/tables/txn/image.rs.
     pub bytes: Payload,
     /// Whether this is the last part.
     pub last: bool,
