@@ -77,7 +77,7 @@ pub(crate) async fn for_viewers(leader: &Leader) {
 }
 
 /// Waits until each minion has tried its disks or no longer counts. Returns those that have not replied.
-/// Slow disks stay asleep unless the trial `wakes` them.
+/// Unless the trial `wakes` them, slow disks may sleep for an hour.
 pub(super) async fn try_minions(
     leader: &Leader,
     except: Option<&str>,

@@ -16,7 +16,9 @@ use dfs_proto::{
     id::{BlockId, DiskId},
     service::GivenUp,
 };
+use futures::FutureExt;
 use std::{sync::Arc, time::Duration};
+use tokio::time::advance;
 
 const LENGTH: u32 = PIECE * PIECES;
 const GIB: u64 = 1 << 30;
@@ -232,6 +234,50 @@ fn a_probe_readmits_a_disk_that_has_recovered() {
     assert!(!drives[0].crawls() && drives[0].disk.open("probe").is_err());
 }
 
+#[tokio::test(start_paused = true)]
+async fn viewers_wake_a_slow_disk_once_an_hour_and_find_its_hang() {
+    let (disk, minute) = (disk_of("slow", GIB), Duration::from_secs(60));
+    let drive = Arc::new(Drive::new(DiskId(1), String::new(), disk.clone(), 1, None).unwrap());
+    let trial = |wakes| Box::pin(Arc::clone(&drive).try_write(wakes));
+    let mut woken = Vec::new();
+    for minutes in 1..180 {
+        advance(minute).await;
+        // Only a sync reaches the device. It fails, which a trial ignores.
+        disk.fail_after(0, Fault::SyncError);
+        trial(false).await;
+        if disk.sync_folder("").is_ok() {
+            woken.push(minutes);
+        }
+    }
+    assert_eq!(woken, [60, 120]);
+
+    advance(minute).await;
+    disk.hold_syncs(true);
+    assert!(trial(false).now_or_never().is_none());
+    advance(minute / 3).await;
+    let spinning_up = drive.longest_write();
+    advance(minute / 3).await;
+    let hanging = drive.longest_write();
+    disk.hold_syncs(false);
+    assert_eq!(
+        (spinning_up, hanging),
+        (Some(Duration::ZERO), Some(minute / 6))
+    );
+
+    trial(false).await;
+    advance(minute * 60).await;
+    disk.hold_syncs(true);
+    assert!(
+        [false, true]
+            .iter()
+            .all(|wakes| trial(*wakes).now_or_never().is_none())
+    );
+    advance(minute / 6).await;
+    let hanging = drive.longest_write();
+    disk.hold_syncs(false);
+    assert_eq!(hanging, Some(minute / 6), "status allows for no spin-up");
+}
+
 #[test]
 fn a_power_cut_at_any_step_of_a_move_loses_nothing() {
     runtime().block_on(async {
@@ -274,7 +320,7 @@ async fn a_start_may_take_long_but_not_hang() {
             drive.note_start_step();
         }
         drive.threads.submit(|| {}).unwrap();
-        tokio::time::advance(Duration::from_secs(1)).await;
+        advance(Duration::from_secs(1)).await;
         drive.watch();
         assert_eq!(drive.failed().is_some(), second >= 359, "{second}");
     }
@@ -287,7 +333,7 @@ async fn an_only_ssd_is_judged_beside_the_hard_disks_but_not_the_reverse() {
         let (drives, now) = (world.store.drives(), tokio::time::Instant::now());
         drives[0].speed.begin(now);
         drives[1].speed.timed(1, || {});
-        tokio::time::advance(Duration::from_secs(6)).await;
+        advance(Duration::from_secs(6)).await;
         world.store.judge_speeds();
         assert_eq!(drives[0].crawls(), crawls);
     }

@@ -40,6 +40,13 @@ const CLASS: &str = "class";
 /// The size of the file that measures a crawling disk, which gets no other writes.
 const PROBE_BYTES: u32 = 1 << 20;
 
+/// A trial for the page or the metrics wakes a slow disk at this interval. Only a request reveals a
+/// hanging device, and each request spins it up.
+const WAKE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The time that such a trial allows for the spin-up, which takes up to 25 s on large disks.
+const SPIN_UP: Duration = Duration::from_secs(30);
+
 /// Free bytes required beyond the reserve to accept a new block.
 const NEW_BLOCK_BYTES: u64 = 4 << 20;
 
@@ -70,8 +77,10 @@ pub(crate) struct Drive {
     crawls: AtomicBool,
     /// The earliest time of the next probe. It is held during one.
     probing: Mutex<Instant>,
-    /// Held during a trial write, so that a hang blocks only one thread.
-    trial: Arc<tokio::sync::Mutex<()>>,
+    /// Held during a trial write, so that a hang blocks only one thread. It has the start of the last one.
+    trial: Arc<tokio::sync::Mutex<Instant>>,
+    /// The time from which the running trial counts as a waiting write.
+    trying: Mutex<Option<Instant>>,
     /// The start of each running write and sync of a block.
     writing: Mutex<Vec<Instant>>,
     /// Total size of the block files.
@@ -181,7 +190,8 @@ impl Drive {
             started: AtomicU64::new(0),
             crawls: AtomicBool::new(false),
             probing: Mutex::new(Instant::now()),
-            trial: Arc::default(),
+            trial: Arc::new(tokio::sync::Mutex::new(Instant::now())),
+            trying: Mutex::default(),
             id,
             path,
             disk,
@@ -322,23 +332,36 @@ impl Drive {
     }
 
     /// Returns once a synced write has ended, if the drive serves. It does not count for the speed,
-    /// because it may include a spin-up.
+    /// because it may include a spin-up. A slow disk gets the write only if the caller `wakes` it, or
+    /// once in [`WAKE_INTERVAL`].
     pub(crate) async fn try_write(self: Arc<Self>, wakes: bool) {
         if self.failed().is_some() || self.is_starting() {
             return;
         }
-        let turn = Arc::clone(&self.trial).lock_owned().await;
+        if wakes && let Some(since) = &mut *self.trying.lock() {
+            // The caller awaits a verdict, so it cannot allow for an earlier trial's spin-up.
+            *since = Instant::now().min(*since);
+        }
+        let mut turn = Arc::clone(&self.trial).lock_owned().await;
         let (drive, began) = (Arc::clone(&self), Instant::now());
-        self.writing.lock().push(began);
+        let (writes, since) = match wakes || self.is_fast() {
+            true => (true, began),
+            false if began >= *turn + WAKE_INTERVAL => (true, began + SPIN_UP),
+            false => (false, began),
+        };
+        if writes {
+            *turn = began;
+        }
+        *self.trying.lock() = Some(since);
         self.threads.resume(move || {
             let (_turn, _probing) = (turn, drive.probing.lock());
             // The heartbeat reports a full or missing disk.
-            let _ = match wakes || drive.is_fast() {
+            let _ = match writes {
                 true => disk::try_write(&*drive.disk),
                 // Removing a missing name waits for a frozen file system, but sends the disk no request.
                 false => disk::remove_if_there(&*drive.disk, PROBE),
             };
-            drive.writing.lock().retain(|one| *one != began);
+            *drive.trying.lock() = None;
         });
         drop(self.trial.lock().await);
     }
@@ -360,7 +383,8 @@ impl Drive {
 
     /// The age of the oldest running write or sync, unless the drive is out of service.
     pub(crate) fn longest_write(&self) -> Option<Duration> {
-        let oldest = self.writing.lock().first().map(Instant::elapsed);
+        let trial = self.trying.lock().as_ref().map(Instant::elapsed);
+        let oldest = self.writing.lock().first().map(Instant::elapsed).max(trial);
         oldest.filter(|_| self.failed().is_none())
     }
 

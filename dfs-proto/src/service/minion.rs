@@ -169,7 +169,7 @@ pub trait Minion {
     async fn read_standby(file: StandbyFile, offset: u64) -> Result<Payload, BlockError>;
 
     /// Opens a new link to another minion, as a write chain would. The error describes the failure.
-    /// Without addresses, the minion tries its own disks. With the id 0, it then wakes no slow disk.
+    /// Without addresses, the minion tries its own disks. With the id 0, it wakes a slow one at most hourly.
     async fn probe(minion: MinionId, addresses: Vec<String>) -> Result<(), String>;
 
     /// Revision 2. The highest lineage of a group that this minion has followed, or 0.
