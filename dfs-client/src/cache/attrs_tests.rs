@@ -3,7 +3,7 @@
 use super::*;
 use dfs_proto::{attr::FileKind, time::Timestamp};
 
-pub(in crate::cache) fn attr(data_version: u64, size: u64) -> Attr {
+pub(crate) fn attr(data_version: u64, size: u64) -> Attr {
     Attr {
         inode: FILE,
         kind: FileKind::File,

@@ -3,7 +3,9 @@
 //! The map is valid for one data version. The owner drops it when another writer changes that
 //! version. Pure: no locks, no waiting.
 
+use super::tag::Tag;
 use dfs_proto::{
+    attr::Attr,
     block::BlockPlace,
     extent::{Extent, FileRange},
     id::BlockId,
@@ -45,6 +47,8 @@ impl Part {
 struct Located {
     extent: Extent,
     place: Arc<BlockPlace>,
+    /// `None` if the file's version is unknown, as for this client's own writes.
+    tag: Option<Tag>,
 }
 
 /// The known extents of a file.
@@ -72,8 +76,8 @@ impl Extents {
         extents
     }
 
-    /// Caches a layout from the master.
-    pub(crate) fn learn(&mut self, layout: Layout) {
+    /// Caches a layout from the master. `version` is the file to which it belongs, if that is certain.
+    pub(crate) fn learn(&mut self, layout: Layout, version: Option<&Attr>) {
         while !self.by_offset.is_empty()
             && self.by_offset.len() + layout.extents.len() > EXTENTS_MAX
         {
@@ -94,16 +98,17 @@ impl Extents {
         }
         self.mark_known(range);
         for extent in layout.extents.iter().filter_map(|e| e.clip(range)) {
+            let tag = version.map(|attr| Tag::of(attr, &extent));
             match self.places.get(&extent.block) {
-                Some(place) => self.insert(extent, place.clone()),
+                Some(place) => self.insert(extent, place.clone(), tag),
                 None => self.mark_unknown(extent.range()),
             }
         }
     }
 
-    fn insert(&mut self, extent: Extent, place: Arc<BlockPlace>) {
+    fn insert(&mut self, extent: Extent, place: Arc<BlockPlace>, tag: Option<Tag>) {
         self.by_offset
-            .insert(extent.file_offset, Located { extent, place });
+            .insert(extent.file_offset, Located { extent, place, tag });
     }
 
     /// Points a range at bytes that this client has written.
@@ -116,8 +121,9 @@ impl Extents {
                 last.extent.len += extent.len;
                 // The writer's capability covers the whole block.
                 last.place = place.clone();
+                last.tag = None;
             }
-            _ => self.insert(extent, place.clone()),
+            _ => self.insert(extent, place.clone(), None),
         }
         if self.by_offset.len() > EXTENTS_MAX {
             self.evict();
@@ -171,8 +177,13 @@ impl Extents {
 
     /// Returns the cached extent that contains offset `at`, and its block's place.
     pub(crate) fn at(&self, at: u64) -> Option<(Extent, &Arc<BlockPlace>)> {
-        let (_, Located { extent, place }) = self.by_offset.range(..=at).next_back()?;
+        let (_, Located { extent, place, .. }) = self.by_offset.range(..=at).next_back()?;
         (extent.range().end > at).then_some((*extent, place))
+    }
+
+    /// Returns the tag of an extent from [`Extents::at`].
+    pub(crate) fn tag(&self, extent: &Extent) -> Option<Tag> {
+        self.by_offset.get(&extent.file_offset)?.tag
     }
 
     /// Splits `range` into parts, in order and without gaps.
@@ -228,10 +239,10 @@ impl Extents {
             .filter(|(_, e)| !e.extent.range().overlap(range).is_empty())
             .map(|(_, e)| e.clone())
             .collect();
-        for Located { extent, place } in hit {
+        for Located { extent, place, tag } in hit {
             self.by_offset.remove(&extent.file_offset);
             for left in extent.without(range).into_iter().flatten() {
-                self.insert(left, place.clone());
+                self.insert(left, place.clone(), tag);
             }
         }
     }
@@ -285,6 +296,31 @@ mod tests {
     }
 
     #[test]
+    fn an_own_write_has_no_tag_and_leaves_those_of_other_extents() {
+        let extent = |file_offset, len, block_offset| Extent {
+            file_offset,
+            len,
+            block: BlockId(1),
+            block_offset,
+        };
+        let (mut extents, attr) = (Extents::default(), crate::cache::attr(1, 30));
+        let layout = Layout {
+            extents: vec![extent(0, 30, 0)],
+            blocks: vec![place(1)],
+            from: 0,
+            until: u64::MAX,
+        };
+        extents.learn(layout, Some(&attr));
+        let tags =
+            |extents: &Extents| [0, 10, 20].map(|at| extents.tag(&extents.at(at).unwrap().0));
+        let tag = Some(Tag::of(&attr, &extent(0, 30, 0)));
+        extents.put(extent(10, 10, 90), &Arc::new(place(1)));
+        assert_eq!(tags(&extents), [tag, None, tag]);
+        extents.put(extent(30, 10, 30), &Arc::new(place(1)));
+        assert_eq!(tags(&extents), [tag, None, None]);
+    }
+
+    #[test]
     fn each_extent_retains_the_capability_of_its_reply() {
         let mut extents = Extents::default();
         let replies = [(0, "first"), (10, "second")];
@@ -296,15 +332,18 @@ mod tests {
                 block_offset: 0,
             };
             let capability = Capability(capability.into());
-            extents.learn(Layout {
-                extents: vec![extent],
-                blocks: vec![BlockPlace {
-                    capability,
-                    ..place(1)
-                }],
-                from,
-                until: from + 10,
-            });
+            extents.learn(
+                Layout {
+                    extents: vec![extent],
+                    blocks: vec![BlockPlace {
+                        capability,
+                        ..place(1)
+                    }],
+                    from,
+                    until: from + 10,
+                },
+                None,
+            );
         }
         for (at, capability) in replies {
             assert_eq!(extents.at(at).unwrap().1.capability.0, capability);
@@ -389,7 +428,7 @@ mod tests {
                             stored(&e, &mut oracle, until);
                             found.push(e);
                         }
-                        extents.learn(Layout { extents: found, blocks: vec![place(9)], from, until });
+                        extents.learn(Layout { extents: found, blocks: vec![place(9)], from, until }, None);
                     }
                 }
                 let mut seen: Bytes = Vec::new();

@@ -15,14 +15,18 @@ mod reused;
 mod rewrites;
 mod runs;
 pub(crate) mod shared_memory;
+mod tag;
 
 pub(crate) use accesses::relatime;
 pub(crate) use attrs::Attrs;
+#[cfg(test)]
+pub(crate) use attrs::tests::attr;
 pub(crate) use demand::Demands;
 pub(crate) use disk::DiskCache;
 pub(crate) use layout::{Extents, Part};
-pub(crate) use listings::Listings;
+pub(crate) use listings::{FIRST_COOKIE, Listings};
 pub(crate) use misses::{Fetch, Misses};
 pub(crate) use negative_cache::NegativeCache;
 pub(crate) use rewrites::Rewrites;
 pub(crate) use runs::{Run, Runs};
+pub(crate) use tag::Tag;

@@ -18,8 +18,8 @@ const SHARDS: u64 = 16;
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(super) start: u32,
-    end: u32,
-    pub(super) all: Bytes,
+    pub(super) end: u32,
+    all: Bytes,
 }
 
 impl Run {

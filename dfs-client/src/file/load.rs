@@ -80,7 +80,7 @@ impl File {
         if !self.is_current() {
             return None;
         }
-        let plan = self.state.lock().plan(range).ok()?;
+        let plan = self.state.lock().plan(range, &self.core.fetcher).ok()?;
         let is_small = range.len() <= u64::from(LOAN_READ_BYTES_MAX);
         let may_borrow = is_small && plan.spans.len() <= BORROWED_SPANS_MAX;
         let at_hand = |span: &Span| match &span.source {
@@ -192,7 +192,7 @@ impl File {
             }
             let plan = {
                 let state = self.state.lock();
-                let mut plan = state.plan(range);
+                let mut plan = state.plan(range, &self.core.fetcher);
                 if let Err(Unplanned::Unknown(from)) = plan
                     && asks
                     && from > range.start
@@ -200,7 +200,7 @@ impl File {
                     // The range has more extents than one reply holds, and the file may change
                     // before the next.
                     range.end = from;
-                    plan = state.plan(range);
+                    plan = state.plan(range, &self.core.fetcher);
                 }
                 plan
             };
@@ -253,7 +253,11 @@ impl File {
         range: FileRange,
         sequential: bool,
     ) -> impl Iterator<Item = Unit> + use<> {
-        let plan = self.state.lock().plan(range).unwrap_or_default();
+        let plan = self
+            .state
+            .lock()
+            .plan(range, &self.core.fetcher)
+            .unwrap_or_default();
         plan.spans
             .into_iter()
             .filter_map(move |span| unit_of(&span, sequential))
@@ -295,6 +299,8 @@ impl File {
         let inode = self.inode;
         let Reply { source, answer, .. } =
             ask!(self.core.master, "a file layout", locate(inode, from)).await?;
+        // The reply has no attributes. Without a lease, it may describe a later version.
+        let is_leased = self.is_leased();
         let mut state = self.state.lock();
         if source.index < state.committed.index {
             // A local change overtook this reply, which would restore replaced extents. The caller
@@ -304,9 +310,11 @@ impl File {
         if answer.until <= from || answer.from > from {
             return Err(Error::Unfitting("to locate: nothing is located".to_owned()));
         }
-        match &mut state.committed.content {
-            Content::Extents(extents) => extents.learn(answer),
-            Content::Inline(_) => state.committed.stale = true,
+        let committed = &mut state.committed;
+        let version = is_leased.then_some(&committed.attr);
+        match &mut committed.content {
+            Content::Extents(extents) => extents.learn(answer, version),
+            Content::Inline(_) => committed.stale = true,
         }
         Ok(())
     }
@@ -335,9 +343,9 @@ async fn fetch(
         Source::Zeros => Ok(zeros(span.range.len())),
         Source::Bytes(bytes) => Ok(bytes.clone()),
         Source::Stored { offset, .. } => {
-            let (place, unit) = unit_of(span, sequential).expect("the span is stored");
-            let got = fetcher.get(&place, stored(*offset, span), unit).await;
-            got.map_err(|unread| (place.block, unread))
+            let unit = unit_of(span, sequential).expect("the span is stored");
+            let got = fetcher.get(&unit, stored(*offset, span)).await;
+            got.map_err(|unread| (unit.place.block, unread))
         }
     }
 }
@@ -349,18 +357,21 @@ pub(super) fn unit_of(span: &Span, sequential: bool) -> Option<Unit> {
         offset,
         around,
         along,
+        tag,
     } = &span.source
     else {
         return None;
     };
-    Some((
-        place.clone(),
-        if sequential {
-            unit(*offset, *around)
-        } else {
-            *along
-        },
-    ))
+    let range = if sequential {
+        unit(*offset, *around)
+    } else {
+        *along
+    };
+    Some(Unit {
+        place: place.clone(),
+        range,
+        tag: *tag,
+    })
 }
 
 /// The range in the block of a stored span.
@@ -385,7 +396,7 @@ impl State {
     }
 
     /// Plans a read of `range`, clipped to the file size.
-    fn plan(&self, range: FileRange) -> Result<Plan, Unplanned> {
+    fn plan(&self, range: FileRange, fetcher: &Fetcher) -> Result<Plan, Unplanned> {
         if self.committed.stale {
             return Err(Unplanned::Moved);
         }
@@ -394,14 +405,19 @@ impl State {
             end: self.size(),
         };
         let range = range.overlap(file);
-        let mut plan = plan_of(&self.committed.content, range)?;
+        let mut plan = plan_of(&self.committed.content, range, fetcher.has_disk())?;
         self.buffer.paint(&mut plan, range);
         Ok(plan)
     }
 }
 
-/// Plans a read of committed content, within the file's size.
-pub(super) fn plan_of(content: &Content, range: FileRange) -> Result<Plan, Unplanned> {
+/// Plans a read of committed content, within the file's size. Only a disk cache needs the tags,
+/// which prevent shared fetches.
+pub(super) fn plan_of(
+    content: &Content,
+    range: FileRange,
+    is_tagged: bool,
+) -> Result<Plan, Unplanned> {
     let mut plan = Plan::default();
     match content {
         Content::Inline(bytes) => {
@@ -419,7 +435,7 @@ pub(super) fn plan_of(content: &Content, range: FileRange) -> Result<Plan, Unpla
             for part in extents.parts(range) {
                 match part {
                     Part::Hole(range) => plan.push(range, Source::Zeros),
-                    Part::Stored(extent) => push_stored(&mut plan, extents, extent)?,
+                    Part::Stored(extent) => push_stored(&mut plan, extents, extent, is_tagged)?,
                     // Located even where dirty bytes cover it: they are painted over the plan afterwards.
                     Part::Unknown(range) => return Err(Unplanned::Unknown(range.start)),
                 }
@@ -431,10 +447,16 @@ pub(super) fn plan_of(content: &Content, range: FileRange) -> Result<Plan, Unpla
 }
 
 /// Adds a stored part, cut at the units in which blocks are fetched.
-fn push_stored(plan: &mut Plan, extents: &Extents, part: Extent) -> Result<(), Unplanned> {
+fn push_stored(
+    plan: &mut Plan,
+    extents: &Extents,
+    part: Extent,
+    is_tagged: bool,
+) -> Result<(), Unplanned> {
     let unknown = || Unplanned::Unknown(part.file_offset);
     let (whole, place) = extents.at(part.file_offset).ok_or_else(unknown)?;
     let around = (whole.block_offset, whole.block_end());
+    let tag = is_tagged.then(|| extents.tag(&whole)).flatten();
     let (mut at, mut offset) = (part.file_offset, part.block_offset);
     while offset < part.block_end() {
         let next = (offset / UNIT_BYTES + 1) * UNIT_BYTES;
@@ -444,10 +466,70 @@ fn push_stored(plan: &mut Plan, extents: &Extents, part: Extent) -> Result<(), U
             offset,
             around,
             along: (offset, offset + len),
+            tag,
         };
         plan.push(FileRange::of(at, u64::from(len)), source);
         at += u64::from(len);
         offset += len;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::attr;
+    use dfs_proto::{
+        attr::Attr,
+        block::{BlockPlace, Capability},
+        view::{self, Layout},
+    };
+
+    /// The fetches of a file that has 100 bytes at each of these offsets in one block.
+    fn units(attr: &Attr, offsets: &[u32], is_tagged: bool) -> Vec<Unit> {
+        let block = BlockId(1);
+        let extent = |(number, &block_offset): (u64, &u32)| Extent {
+            file_offset: number * 100,
+            len: 100,
+            block,
+            block_offset,
+        };
+        let layout = Layout {
+            extents: (0..).zip(offsets).map(extent).collect(),
+            blocks: vec![BlockPlace {
+                block,
+                replicas: Vec::new(),
+                sealed: None,
+                placement: 0,
+                capability: Capability::default(),
+            }],
+            from: 0,
+            until: u64::MAX,
+        };
+        let content = Content::of(view::Content::Extents(layout), attr);
+        let plan = plan_of(&content, FileRange::of(0, attr.size), is_tagged)
+            .ok()
+            .unwrap();
+        Vec::from_iter(plan.spans.iter().filter_map(|span| unit_of(span, true)))
+    }
+
+    #[test]
+    fn a_history_that_repeats_every_id_has_other_keys_in_the_disk_cache() {
+        let (lost, mut repeated) = (attr(1, 100), attr(1, 100));
+        repeated.ctime = lost.ctime.after(Duration::from_nanos(1));
+        let tag = |attr: &Attr, offset| units(attr, &[offset], true)[0].tag.unwrap().hash;
+        assert_eq!(tag(&lost, 0), tag(&attr(1, 100), 0));
+        assert_ne!(tag(&lost, 0), tag(&repeated, 0));
+        assert_ne!(tag(&lost, 0), tag(&lost, 50), "a gather has moved it");
+    }
+
+    #[test]
+    fn a_tagged_fetch_has_only_the_bytes_that_its_tag_names() {
+        let ranges = |is_tagged| {
+            let units = units(&attr(1, 300), &[0, 500, 200], is_tagged);
+            Vec::from_iter(units.iter().map(|unit| unit.range))
+        };
+        assert_eq!(ranges(true), [(0, 100), (500, 600), (200, 300)]);
+        assert_eq!(ranges(false), [(0, 600); 3]);
+    }
 }

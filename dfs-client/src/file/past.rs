@@ -62,7 +62,7 @@ impl PastFile {
             window: Mutex::new(
                 Window::new(core.settings.read_ahead_bytes).across(core.minions.are_remote()),
             ),
-            content: Mutex::new(Content::of(content)),
+            content: Mutex::new(Content::of(content, &attr)),
             core: core.clone(),
             request,
             attr,
@@ -77,7 +77,7 @@ impl PastFile {
             (Content::Extents(known), dfs_proto::view::Content::Extents(layout))
                 if layout.until > from =>
             {
-                known.learn(layout);
+                known.learn(layout, Some(&self.attr));
                 Ok(())
             }
             _ => Err(Error::Unfitting("to a layout of the past".to_owned())),
@@ -86,7 +86,7 @@ impl PastFile {
 
     async fn plan(&self, range: FileRange) -> Result<Plan, Error> {
         loop {
-            let planned = plan_of(&self.content.lock(), range);
+            let planned = plan_of(&self.content.lock(), range, self.core.fetcher.has_disk());
             match planned {
                 Ok(plan) => return Ok(plan),
                 Err(Unplanned::Unknown(from)) => self.locate(from).await?,
@@ -107,7 +107,8 @@ impl PastFile {
             let mut window = self.window.lock();
             (window.read(range, size, reach), window.is_sequential())
         };
-        if let Some(plan) = ahead.and_then(|ahead| plan_of(&self.content.lock(), ahead).ok()) {
+        let planned = |ahead| plan_of(&self.content.lock(), ahead, fetcher.has_disk()).ok();
+        if let Some(plan) = ahead.and_then(planned) {
             fetcher.read_ahead(
                 plan.spans
                     .iter()

@@ -8,7 +8,7 @@ use super::{
     loans::{LOAN_READ_BYTES_MAX, Loans},
 };
 use crate::{
-    cache::{DiskCache, Run, Runs},
+    cache::{DiskCache, Run, Runs, Tag},
     link::{Failure, MinionFailure, Minions},
 };
 use bytes::{Bytes, BytesMut};
@@ -55,7 +55,12 @@ pub(crate) struct Unread {
 }
 
 /// A range of a block that is fetched as a whole.
-pub(crate) type Unit = (Arc<BlockPlace>, (u32, u32));
+pub(crate) struct Unit {
+    pub(crate) place: Arc<BlockPlace>,
+    pub(crate) range: (u32, u32),
+    /// The name of its bytes in the disk cache; `None` bypasses that cache.
+    pub(crate) tag: Option<Tag>,
+}
 
 type Fetched = Shared<BoxFuture<'static, Result<Arc<Run>, Unread>>>;
 
@@ -105,6 +110,15 @@ impl Fetcher {
         Some(run.slice(start, end))
     }
 
+    pub(crate) fn has_disk(&self) -> bool {
+        self.disk.get().is_some()
+    }
+
+    fn lacks(&self, unit: &Unit) -> bool {
+        let (start, end) = unit.range;
+        self.runs.get(unit.place.block, start, end).is_none()
+    }
+
     /// Empties the memory, because a restored cluster may reuse block ids.
     pub(crate) fn forget_all(&self) {
         self.runs.clear();
@@ -129,88 +143,83 @@ impl Fetcher {
     /// Returns `[start, end)` of a block. A miss fetches the enclosing `unit`.
     pub(crate) async fn get(
         self: &Arc<Self>,
-        place: &Arc<BlockPlace>,
+        unit: &Unit,
         (start, end): (u32, u32),
-        unit: (u32, u32),
     ) -> Result<Bytes, Unread> {
-        if let Some(bytes) = self.cached(place.block, start, end) {
+        if let Some(bytes) = self.cached(unit.place.block, start, end) {
             return Ok(bytes);
         }
-        let run = self.flight(place, (start, end), unit, false).await?;
+        let run = self.flight(unit, (start, end), false).await?;
         Ok(run.slice(start, end))
     }
 
     /// Prefetches the units that are not cached, in flight, or over the read-ahead limit. Neighbours in
-    /// a block share a fetch.
+    /// a block share a fetch, unless their tags differ.
     pub(crate) fn read_ahead(self: &Arc<Self>, units: impl Iterator<Item = Unit>) {
-        let is_missing =
-            |(place, (start, end)): &Unit| self.runs.get(place.block, *start, *end).is_none();
-        let (mut units, mut joined) = (units.filter(is_missing).peekable(), Vec::new());
-        while let Some((place, (start, mut end))) = units.next() {
-            while let Some((_, next)) = units
-                .next_if(|(other, next)| next.0 == end && end % UNIT_BYTES != 0 && *other == place)
-            {
-                end = next.1;
+        let (mut units, mut joined) =
+            (units.filter(|unit| self.lacks(unit)).peekable(), Vec::new());
+        while let Some(mut unit) = units.next() {
+            while let Some(next) = units.next_if(|next| {
+                next.range.0 == unit.range.1
+                    && unit.range.1 % UNIT_BYTES != 0
+                    && (&next.place, next.tag) == (&unit.place, unit.tag)
+            }) {
+                unit.range.1 = next.range.1;
             }
-            joined.push((place, (start, end)));
+            joined.push(unit);
         }
         self.gather(&joined, true);
-        for (place, unit) in joined {
+        for unit in joined {
             if self.minions.may_fetch_ahead() {
-                drop(self.flight(&place, unit, unit, true));
+                drop(self.flight(&unit, unit.range, true));
             }
         }
     }
 
     /// Starts the fetches of small missing units, with one request for many of a block.
     pub(crate) fn gather(self: &Arc<Self>, units: &[Unit], ahead: bool) {
-        let is_wanted = |(place, (start, end)): &&Unit| {
-            end - start <= SCATTERED_BYTES_MAX && self.runs.get(place.block, *start, *end).is_none()
-        };
+        let is_wanted =
+            |unit: &&Unit| unit.range.1 - unit.range.0 <= SCATTERED_BYTES_MAX && self.lacks(unit);
         let mut small = Vec::from_iter(units.iter().filter(is_wanted));
-        small.sort_by_key(|(place, unit)| (place.block, *unit));
-        small.dedup_by_key(|(place, unit)| (place.block, *unit));
-        let of_blocks = small.chunk_by(|(one, _), (other, _)| one == other);
+        small.sort_by_key(|unit| (unit.place.block, unit.range));
+        small.dedup_by_key(|unit| (unit.place.block, unit.range));
+        let of_blocks = small.chunk_by(|one, other| one.place == other.place);
         for mut rest in of_blocks.filter(|all| all.len() >= SCATTERED_MIN) {
             while !rest.is_empty() && (!ahead || self.minions.may_fetch_ahead()) {
                 let mut bytes = 0;
-                let fitting = rest
-                    .iter()
-                    .take(RANGES_MAX)
-                    .take_while(|(_, (start, end))| {
-                        bytes += end - start;
-                        bytes <= UNIT_BYTES
-                    });
+                let fitting = rest.iter().take(RANGES_MAX).take_while(|unit| {
+                    bytes += unit.range.1 - unit.range.0;
+                    bytes <= UNIT_BYTES
+                });
                 let (now, later) = rest.split_at(fitting.count());
-                self.start(&now[0].0, now.iter().map(|(_, unit)| (*unit, *unit)), ahead);
+                self.start(
+                    &now[0].place,
+                    now.iter().map(|unit| (unit.range, *unit)),
+                    ahead,
+                );
                 rest = later;
             }
         }
     }
 
     /// Joins a fetch in flight that covers `wanted`, or starts one.
-    fn flight(
-        self: &Arc<Self>,
-        place: &Arc<BlockPlace>,
-        wanted: (u32, u32),
-        unit: (u32, u32),
-        ahead: bool,
-    ) -> Fetched {
-        let mut fetched = self.start(place, [(wanted, unit)].into_iter(), ahead);
+    fn flight(self: &Arc<Self>, unit: &Unit, wanted: (u32, u32), ahead: bool) -> Fetched {
+        let mut fetched = self.start(&unit.place, [(wanted, unit)].into_iter(), ahead);
         fetched.pop().unwrap_or_else(no_room)
     }
 
     /// Like [`Fetcher::flight`] for pairs of a wanted range and its unit, with one request for all.
     /// Omits those that exceed the read-ahead limit.
-    fn start(
+    fn start<'a>(
         self: &Arc<Self>,
         place: &Arc<BlockPlace>,
-        units: impl Iterator<Item = ((u32, u32), (u32, u32))>,
+        units: impl Iterator<Item = ((u32, u32), &'a Unit)>,
         ahead: bool,
     ) -> Vec<Fetched> {
         let (mut flights, mut all) = (self.flights.lock(), Vec::new());
-        let (mut parts, mut senders) = (Vec::new(), Vec::new());
-        for (wanted, (start, end)) in units {
+        let (mut parts, mut tags, mut senders) = (Vec::new(), Vec::new(), Vec::new());
+        for (wanted, unit) in units {
+            let (start, end) = unit.range;
             let brings = |f: &&Flight| f.start <= wanted.0 && wanted.1 <= f.end;
             if let Some(flight) = flights
                 .get(&place.block)
@@ -235,6 +244,7 @@ impl Fetcher {
                 fetched,
             });
             parts.push((start, end));
+            tags.push(unit.tag);
             senders.push((sender, room));
         }
         drop(flights);
@@ -244,7 +254,7 @@ impl Fetcher {
         let (fetcher, place) = (self.clone(), place.clone());
         task::spawn_on(&self.runtime, async move {
             let results = match fetcher.disk.get() {
-                Some(disk) => Box::pin(fetcher.fetch_through(disk, &place, &parts)).await,
+                Some(disk) => Box::pin(fetcher.fetch_through(disk, &place, &parts, &tags)).await,
                 None => fetcher.fetch_parts(&place, &parts).await,
             };
             for ((unit, (sender, _room)), fetched) in parts.into_iter().zip(senders).zip(results) {
@@ -266,15 +276,24 @@ impl Fetcher {
         disk: &DiskCache,
         place: &BlockPlace,
         parts: &[(u32, u32)],
+        tags: &[Option<Tag>],
     ) -> Vec<Result<Run, Unread>> {
-        let Some(key) = disk.key(place.block).await else {
-            return self.fetch_parts(place, parts).await;
-        };
-        let cached = join_all(parts.iter().map(|part| disk.get(key, *part))).await;
-        let missing = parts.iter().zip(&cached).filter(|(_, run)| run.is_none());
-        let missing = Vec::from_iter(missing.map(|(part, _)| *part));
+        let keys = tags
+            .iter()
+            .map(|tag| tag.map(|tag| disk.key(place.block, tag)));
+        let keyed = Vec::from_iter(parts.iter().copied().zip(keys));
+        let reads = keyed
+            .iter()
+            .map(|&(part, key)| async move { disk.get(key?, part).await });
+        let cached = join_all(Vec::from_iter(reads)).await;
+        let missing = keyed.iter().zip(&cached).filter(|(_, run)| run.is_none());
+        let (missing, keys): (Vec<_>, Vec<_>) = missing.map(|(keyed, _)| *keyed).unzip();
         let fetched = self.fetch_parts(place, &missing).await;
-        fetched.iter().flatten().for_each(|run| disk.put(key, run));
+        for (key, run) in keys.into_iter().zip(&fetched) {
+            if let (Some(key), Ok(run)) = (key, run) {
+                disk.put(key, run);
+            }
+        }
         let mut fetched = fetched.into_iter();
         cached
             .into_iter()
@@ -442,8 +461,12 @@ mod tests {
             placement: 0,
             capability: Capability::default(),
         });
-        let unit = (0, UNIT_BYTES);
-        drop(fetcher.flight(&place, unit, unit, true));
+        let unit = Unit {
+            place,
+            range: (0, UNIT_BYTES),
+            tag: None,
+        };
+        drop(fetcher.flight(&unit, unit.range, true));
         assert!(fetcher.flights.lock().is_empty());
     }
 }

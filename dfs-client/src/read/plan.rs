@@ -2,6 +2,7 @@
 //!
 //! Later layers are painted over earlier ones.
 
+use crate::cache::Tag;
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{
     block::{BlockPlace, Capability},
@@ -28,6 +29,8 @@ pub(crate) enum Source {
         around: (u32, u32),
         /// The part of `around` that the plan needs, to be fetched in one request.
         along: (u32, u32),
+        /// The name of `around` in the disk cache; `None` bypasses that cache.
+        tag: Option<Tag>,
     },
 }
 
@@ -57,6 +60,7 @@ impl Plan {
 
     /// Coalesces the fetches of spans that lie within one `unit` and at most `gap` bytes apart in their
     /// block, regardless of file order. One fetch presents one capability, so the spans must share it.
+    /// A tag names the bytes of one extent, so a tagged span joins no other.
     pub(crate) fn join(&mut self, unit: u32, gap: u32) {
         let mut stored: Vec<Together<'_>> = Vec::new();
         for span in &mut self.spans {
@@ -64,6 +68,7 @@ impl Plan {
                 place,
                 around,
                 along,
+                tag: None,
                 ..
             } = &mut span.source
             {
@@ -146,11 +151,13 @@ impl Span {
                 offset,
                 around,
                 along,
+                tag,
             } => Source::Stored {
                 place: place.clone(),
                 offset: offset + u32::try_from(skipped).expect("inside a block"),
                 around: *around,
                 along: *along,
+                tag: *tag,
             },
         };
         Some(Span { range, source })
@@ -210,6 +217,7 @@ mod tests {
                     offset,
                     around: (start, end),
                     along: (offset, next),
+                    tag: None,
                 };
                 plan.push(FileRange::of(at, u64::from(next - offset)), source);
                 at += u64::from(next - offset);

@@ -1,7 +1,7 @@
 //! Messages that save a client round trips and transfers across a network.
 
 use crate::{
-    id::{BlockId, COUNTER_BITS, InodeId, MinionId},
+    id::{InodeId, MinionId},
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -39,14 +39,3 @@ pub struct Distances {
 /// A cluster that is restored from images repeats epochs and block ids, but at other times.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct EpochTimes(pub Vec<(u64, Timestamp)>);
-
-impl EpochTimes {
-    /// The time that distinguishes a block from others with its id. `None` for a later epoch.
-    pub fn tag(&self, block: BlockId) -> Option<Timestamp> {
-        let found = self
-            .0
-            .iter()
-            .find(|(epoch, _)| *epoch >= block.0 >> COUNTER_BITS);
-        found.map(|(_, time)| *time)
-    }
-}

@@ -1,4 +1,4 @@
-//! The files of the disk cache: one for each block, with records in the order of their arrival. Blocks.
+//! The files of the disk cache: one for each block and tag, with records in the order of their arrival. Blocks.
 //!
 //! A record is its offset in the block, its length, a checksum and the bytes. Nothing is synced: the
 //! checksum also covers the file's name, and a file with a bad record is removed.

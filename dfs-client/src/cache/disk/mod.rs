@@ -2,11 +2,11 @@
 
 mod folder;
 
-use super::Run;
+use super::{Run, Tag};
 use crate::link::Master;
 use bytes::Bytes;
-use dfs_proto::{id::BlockId, mount::DiskCacheReport, session::distance::EpochTimes};
-use folder::{Folder, Tagged};
+use dfs_proto::{id::BlockId, mount::DiskCacheReport};
+use folder::Folder;
 use std::{
     io,
     path::Path,
@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{Mutex, Semaphore, oneshot},
+    sync::{Semaphore, oneshot},
     time::{Instant, timeout},
 };
 
@@ -29,7 +29,7 @@ const UNWRITTEN_BYTES_MAX: usize = 32 << 20;
 /// A slower read is a miss, and so are all until the disk has completed it.
 const READ_MAX: Duration = Duration::from_secs(2);
 
-/// The pause after a failure to open the folder, or to learn the tags.
+/// The pause after a failure to open the folder.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after which an idle cache removes its old files, and those that no longer fit.
@@ -37,21 +37,13 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 type Job = Box<dyn FnOnce(&mut Folder) -> io::Result<()> + Send>;
 
-/// A block with its tag, and the lease's stamp under which that tag holds.
+/// A block with its tag, and the lease's stamp at the start of the fetch.
 #[derive(Clone, Copy)]
-pub(crate) struct Key(Tagged, u64);
-
-#[derive(Default)]
-struct Tags {
-    times: EpochTimes,
-    stamp: u64,
-    retry_at: Option<Instant>,
-}
+pub(crate) struct Key(BlockId, Tag, u64);
 
 /// The handle of the cache. Its drop ends the thread.
 pub(crate) struct DiskCache {
     master: Arc<Master>,
-    tags: Mutex<Tags>,
     jobs: SyncSender<Job>,
     unwritten: Arc<Semaphore>,
     is_stuck: Arc<AtomicBool>,
@@ -87,7 +79,6 @@ impl DiskCache {
         }
         DiskCache {
             master,
-            tags: Mutex::default(),
             jobs,
             unwritten: Arc::new(Semaphore::new(UNWRITTEN_BYTES_MAX)),
             is_stuck,
@@ -99,36 +90,23 @@ impl DiskCache {
         self.report.lock().clone()
     }
 
-    /// Returns a block's key. A new session or leader voids the tags, because a restore brings one.
-    pub(crate) async fn key(&self, block: BlockId) -> Option<Key> {
-        let of = |tags: &Tags| {
-            let time = tags
-                .times
-                .tag(block)
-                .filter(|_| self.master.lease.keeps(tags.stamp))?;
-            Some(Key(
-                (block.0, u64::try_from(time.as_nanos()).ok()?),
-                tags.stamp,
-            ))
-        };
-        let mut tags = self.tags.lock().await;
-        if of(&tags).is_none() && tags.retry_at < Some(Instant::now()) {
-            if let Some(reply) = self.master.epoch_times().await {
-                (tags.times, tags.stamp) = (reply.answer, reply.source.stamp?);
-            }
-            tags.retry_at = of(&tags).is_none().then(|| Instant::now() + RETRY_INTERVAL);
-        }
-        of(&tags)
+    /// Returns the key for one fetch. A new session or leader voids it, because a restore brings one.
+    pub(crate) fn key(&self, block: BlockId, tag: Tag) -> Key {
+        Key(block, tag, self.master.lease.stamp())
     }
 
-    pub(crate) async fn get(&self, Key(block, _): Key, (start, end): (u32, u32)) -> Option<Run> {
+    pub(crate) async fn get(
+        &self,
+        Key(block, tag, _): Key,
+        (start, end): (u32, u32),
+    ) -> Option<Run> {
         let (reply, replied) = oneshot::channel();
         if self.is_stuck.load(Relaxed) {
             return None;
         }
         self.submit(move |folder| {
             folder
-                .read(block, start, end)
+                .read((block.0, tag.hash.get()), start, end)
                 .map(|bytes| _ = reply.send(bytes))
         });
         let Ok(bytes) = timeout(READ_MAX, replied).await else {
@@ -141,8 +119,10 @@ impl DiskCache {
         Run::of(start, Bytes::copy_from_slice(&bytes.ok()??))
     }
 
-    pub(crate) fn put(&self, Key(block, stamp): Key, run: &Run) {
-        let (start, bytes) = (run.start, run.all.clone());
+    /// Stores the part of a run that the key's tag names.
+    pub(crate) fn put(&self, Key(block, tag, stamp): Key, run: &Run) {
+        let (start, end) = (run.start.max(tag.range.0), run.end.min(tag.range.1));
+        let (block, bytes) = ((block.0, tag.hash.get()), run.slice(start, end));
         if self.master.lease.keeps(stamp)
             && let Ok(count) = u32::try_from(bytes.len())
             && let Ok(room) = self.unwritten.clone().try_acquire_many_owned(count)

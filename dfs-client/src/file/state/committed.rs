@@ -20,9 +20,9 @@ pub(crate) struct Committed {
 impl Committed {
     pub(crate) fn new(view: View, index: u64) -> Committed {
         Committed {
+            content: Content::of(view.content, &view.attr),
             attr: view.attr,
             index,
-            content: Content::of(view.content),
             stale: false,
             deferred: 0,
         }
@@ -78,7 +78,7 @@ impl Committed {
             *self = Committed::new(view, index);
             return true;
         }
-        self.content.learn(view.content);
+        self.content.learn(view.content, &view.attr);
         self.attr = view.attr;
         self.index = index;
         false

@@ -3,6 +3,7 @@
 use crate::cache::Extents;
 use bytes::Bytes;
 use dfs_proto::{
+    attr::Attr,
     extent::{FileRange, INLINE_BYTES_MAX},
     view,
 };
@@ -22,8 +23,8 @@ impl Content {
         Content::Extents(Extents::default())
     }
 
-    /// Converts the master's representation.
-    pub(crate) fn of(content: view::Content) -> Content {
+    /// Converts the master's representation of the version `attr`.
+    pub(crate) fn of(content: view::Content, attr: &Attr) -> Content {
         match content {
             view::Content::Inline(bytes) => Content::Inline(bytes),
             view::Content::Extents(layout) => {
@@ -31,18 +32,18 @@ impl Content {
                     return Content::Inline(Bytes::new());
                 }
                 let mut extents = Extents::default();
-                extents.learn(layout);
+                extents.learn(layout, Some(attr));
                 Content::Extents(extents)
             }
         }
     }
 
     /// Adds more extents of the same data version.
-    pub(crate) fn learn(&mut self, more: view::Content) {
+    pub(crate) fn learn(&mut self, more: view::Content, attr: &Attr) {
         if let (Content::Extents(known), view::Content::Extents(layout)) = (self, more)
             && !known.covers(&layout)
         {
-            known.learn(layout);
+            known.learn(layout, Some(attr));
         }
     }
 

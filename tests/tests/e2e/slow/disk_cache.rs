@@ -40,7 +40,7 @@ fn reads(cluster: &Cluster, expected: &[u8]) {
     assert!(fs::read(cluster.mounts[1].path().join("file")).expect("is read") == expected);
 }
 
-/// Reads the file until it is cached. A new cluster has no tags in its first moments.
+/// Reads the file until it is cached.
 fn fill((cluster, cache): (&mut Cluster, &PathBuf), content: &[u8]) {
     wait::until(PATIENCE, "a full cache", || {
         reads(cluster, content);
