@@ -153,6 +153,21 @@ mod tests {
     }
 
     #[test]
+    fn a_clock_that_stays_ahead_costs_at_most_one_hour_and_one_day() {
+        let start: i64 = 15 * 1440 + 605;
+        for end in [61, 200, 1440, 5 * 1440].map(|minutes: i64| start + minutes) {
+            let numbers = |days: i64| {
+                let minutes = (0..end).filter(|at| at % 50 == 0 || at.abs_diff(start) < 200);
+                let all = taken(minutes.map(|at| at + days * 1440 * i64::from(at >= start)));
+                Vec::from_iter(all.iter().map(|one| one.number))
+            };
+            let (right, ahead) = (numbers(0), numbers(400));
+            let lost = right.iter().filter(|one| !ahead.contains(one)).count();
+            assert!(lost <= 2, "{lost} until {end}");
+        }
+    }
+
+    #[test]
     fn a_full_disk_expires_in_steps_and_spares_four_days() {
         let (mut snapshots, mut counts) = (taken(0..30 * 1440), Vec::new());
         while let Some(step) = squeezed(&snapshots, Retention::default()) {
