@@ -1,4 +1,4 @@
-//! [`Dfs`], the client's entry point: attributes, open, readdir and statfs.
+//! [`Dfs`], the client's entry point: attributes, open and statfs.
 
 mod activity;
 pub(crate) mod cache_grant;
@@ -6,11 +6,13 @@ pub(crate) mod directory;
 pub(crate) mod handle;
 pub(crate) mod handover;
 mod lifecycle;
+mod listing;
 pub(crate) mod locks;
 mod names;
 mod outage;
 mod past;
 mod reset;
+mod stalled;
 pub(crate) mod succession;
 
 use crate::tasks::save::Saver;
@@ -25,11 +27,10 @@ use crate::{
         table::{Opening, Table},
     },
     fs::handle::OpenFile,
-    link::{Reply, Session, Source, Wait, ask},
+    link::{Reply, Session, Source, Wait},
     settings::Settings,
     tasks,
 };
-use bytes::Bytes;
 use dfs_host::{clock::Clock, journal::Journal};
 use dfs_proto::{
     attr::{Attr, FileKind, SetAttr},
@@ -41,7 +42,7 @@ use dfs_proto::{
         acquire::Intent,
         watch::{Notices, Watch},
     },
-    view::{Cookie, Listing, Space, View},
+    view::{Space, View},
     wire::Keyring,
 };
 use parking_lot::Mutex;
@@ -54,9 +55,6 @@ use std::{
 };
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
-
-/// Maximum entries per readdir request.
-const READDIR_MAX: u32 = 2048;
 
 /// Maximum time spent ending the session at the master. Otherwise the session expires.
 const GOODBYE_WAIT: Duration = Duration::from_secs(2);
@@ -281,8 +279,7 @@ impl Dfs {
         {
             return Ok(attr);
         }
-        let reply = ask!(self.core.master, "attributes", getattr(inode)).await?;
-        Ok(self.learn(reply.answer, reply.source))
+        self.ask_attr(inode).await
     }
 
     /// Like [`Dfs::getattr`], for an inode that may be open. The master retains only regular files
@@ -432,8 +429,17 @@ impl Dfs {
     }
 
     /// A handle that only keeps a file alive. Unlike [`Dfs::open`], it does not validate cached pages.
+    /// It is refused for a closed file whose changes cannot be delivered.
     pub async fn pin(&self, inode: InodeId) -> Result<Arc<OpenFile>, Error> {
-        let _opening = match self.hold(inode).await? {
+        let held = tokio::select! {
+            biased;
+            () = self.core.master.backlog.until_stalled_with(inode) => {
+                let refusal = || FsError::Unavailable("the file's changes are unsent".to_owned());
+                return Ok(self.try_pin(inode).ok_or_else(refusal)?);
+            }
+            held = self.hold(inode) => held?,
+        };
+        let _opening = match held {
             Ok(held) => return Ok(self.handle(held)),
             Err(opening) => opening,
         };
@@ -498,80 +504,9 @@ impl Dfs {
         Ok((answer, source))
     }
 
-    /// At most `limit` entries of a directory after cookie `after`.
-    pub async fn readdir(
-        &self,
-        inode: InodeId,
-        after: Cookie,
-        limit: u32,
-        attrs: bool,
-    ) -> Result<Listing, Error> {
-        // Names of 255 bytes with attributes must fit into one reply.
-        let limit = limit.min(READDIR_MAX);
-        let before = self.core.attrs.attr(inode, self.now());
-        let before = before.map(|(directory, _)| directory);
-        if let Some(directory) = &before
-            && let Some(listing) = self.listed(directory, after, limit, attrs)
-        {
-            return Ok(listing);
-        }
-        if after == 0
-            && self.fetch_after_miss(inode, None).await.is_some()
-            && let Some((directory, _)) = self.core.attrs.attr(inode, self.now())
-            && let Some(listing) = self.listed(&directory, after, limit, attrs)
-        {
-            return Ok(listing);
-        }
-        let master = &self.core.master;
-        let asked = ask!(master, "a directory", readdir(inode, after, limit, attrs));
-        let Reply { source, answer, .. } = asked.await?;
-        let mut listing = answer;
-        let now = self.now();
-        let same = |(directory, _): &(Attr, Duration)| {
-            let version = before.as_ref().map(|before| before.data_version);
-            version == Some(directory.data_version)
-        };
-        if let Some((directory, _)) = self.core.attrs.attr(inode, now).filter(same) {
-            self.core.listings.learn(&directory, after, &listing);
-        }
-        for entry in &mut listing.entries {
-            if let Some(attr) = entry.attr.take() {
-                let named = Some(attr.inode);
-                let attrs = &self.core.attrs;
-                attrs.learn_name(inode, &entry.name, named, source, now);
-                entry.attr = Some(self.learn(attr, source));
-                attrs.learn_place(entry.inode, inode, &entry.name);
-                // A newer reply may have moved the directory.
-                let is_here = || attrs.old_name(inode, &entry.name) == named;
-                if entry.kind == FileKind::Directory && is_here() {
-                    attrs.learn_parent(entry.inode, inode);
-                }
-            }
-        }
-        Ok(listing)
-    }
-
-    /// Returns part of a listing from the cache, with all attributes if `attrs`.
-    fn listed(&self, directory: &Attr, after: Cookie, limit: u32, attrs: bool) -> Option<Listing> {
-        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let mut listing = self.core.listings.part(directory, after, limit)?;
-        if attrs {
-            for entry in &mut listing.entries {
-                entry.attr = Some(self.try_getattr(entry.inode)?);
-            }
-        }
-        Some(listing)
-    }
-
     /// Edits the client's subscription, and returns other clients' changes. `None` ends the subscription.
     pub async fn watch(&self, request: &Watch) -> Result<Option<Notices>, Error> {
         self.core.master.watch(request).await
-    }
-
-    /// The target of a symbolic link.
-    pub async fn readlink(&self, inode: InodeId) -> Result<Bytes, Error> {
-        let target = ask!(self.core.master, "the target of a link", readlink(inode));
-        Ok(target.await?.answer)
     }
 
     /// Stops the background tasks and ends the session at the master. Otherwise it expires.

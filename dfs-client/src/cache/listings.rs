@@ -26,7 +26,7 @@ const LISTING_WEIGHT: usize = 4;
 const EDITED_ENTRIES_MAX: usize = 1024;
 
 /// The cookie of a new directory's first entry.
-const FIRST_COOKIE: Cookie = 1;
+pub(crate) const FIRST_COOKIE: Cookie = 1;
 
 #[derive(Debug, Default)]
 struct Listed {

@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     file::core::Core,
     link::{Reply, Session, Source},
-    outbox::{Entry, Terms, WindowState},
+    outbox::{Entry, Terms, WindowState, removal_kind},
     write::Charge,
 };
 use bytes::Bytes;
@@ -227,17 +227,7 @@ impl Draft<'_> {
             Change::Unlink { parent, name }
             | Change::Rmdir { parent, name }
             | Change::Remove { parent, name, .. } => {
-                let (parent, is_rmdir) = (
-                    self.leased(*parent)?,
-                    matches!(
-                        change,
-                        Change::Rmdir { .. }
-                            | Change::Remove {
-                                is_directory: true,
-                                ..
-                            }
-                    ),
-                );
+                let (parent, is_rmdir) = (self.leased(*parent)?, removal_kind(change)?);
                 predict::remove(self.entry(&parent, name)??, parent, is_rmdir, time)
             }
             Change::Rename {

@@ -18,7 +18,7 @@ mod lease;
 mod load;
 mod locks;
 mod past;
-mod predict;
+pub(crate) mod predict;
 pub(crate) mod progress;
 mod quota;
 mod range;

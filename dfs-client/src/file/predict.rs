@@ -36,7 +36,7 @@ fn add_entry(directory: &mut Attr) -> Option<()> {
 }
 
 /// Creates an open file, a directory or a symbolic link under a free name.
-pub(super) fn make(
+pub(crate) fn make(
     mut parent: Attr,
     inode: InodeId,
     (what, mode, caller): (&Make, u16, Caller),

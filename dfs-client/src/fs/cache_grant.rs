@@ -170,6 +170,7 @@ impl CacheGrant<'_> {
     pub fn name(&self, parent: InodeId, name: &Name) -> Option<Kept> {
         let attrs = &self.dfs.core.attrs;
         match attrs.name(parent, name, self.now) {
+            _ if self.dfs.core.master.backlog.hides(parent, name) => None,
             Some((Some(inode), name_for)) => {
                 let (attr, attr_for) = self.attr(inode)?;
                 attrs.note_granted(inode, parent, name);

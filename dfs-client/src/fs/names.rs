@@ -1,4 +1,4 @@
-//! Namespace operations: lookup, link and unlink.
+//! Namespace operations: lookup, readlink, link and unlink.
 
 mod hot;
 mod make;
@@ -10,12 +10,13 @@ mod xattr;
 use crate::{
     error::Error,
     file::table::journals,
-    fs::{Dfs, handle::OpenFile},
+    fs::{Dfs, handle::OpenFile, stalled::Origin},
     link::{Reply, Source, ask},
 };
+use bytes::Bytes;
 use dfs_proto::{
     attr::{Attr, FileKind},
-    change::{Change, Changed, Remover, RemoverKind},
+    change::{Change, Changed, Make, Remover, RemoverKind},
     error::FsError,
     id::InodeId,
     name::Name,
@@ -31,6 +32,7 @@ impl Dfs {
     pub fn try_lookup(&self, parent: InodeId, name: &Name) -> Option<Result<Attr, Error>> {
         let now = self.now();
         match self.core.attrs.name(parent, name, now) {
+            _ if self.core.master.backlog.hides(parent, name) => None,
             Some((Some(inode), _)) => self.try_getattr(inode).map(Ok),
             Some((None, _)) => Some(Err(FsError::NotFound.into())),
             None => {
@@ -80,6 +82,17 @@ impl Dfs {
         if let Some(answer) = self.try_lookup(parent, name) {
             return answer;
         }
+        let backlog = &self.core.master.backlog;
+        let named = tokio::select! {
+            biased;
+            named = backlog.until_stalled(|unsent| unsent.named(parent, name)) => named,
+            found = self.look_up_applied(parent, name) => return found,
+        };
+        Box::pin(self.getattr(named.ok_or(FsError::NotFound)?)).await
+    }
+
+    /// Looks up a name at the master, once that has all its changes.
+    async fn look_up_applied(&self, parent: InodeId, name: &Name) -> Result<Attr, Error> {
         if self.fetch_after_miss(parent, Some(name)).await.is_some()
             && let Some(answer) = self.try_lookup(parent, name)
         {
@@ -170,9 +183,24 @@ impl Dfs {
         if let Some(parent) = self.core.attrs.parent(inode, self.now()) {
             return Ok(parent);
         }
-        let Reply { source, answer, .. } =
-            ask!(self.core.master, "a parent", parent(inode)).await?;
-        Ok(self.learn(answer, source).inode)
+        let asked = ask!(self.core.master, "a parent", parent(inode));
+        match self.ask_unless_unsent(inode, asked).await? {
+            Origin::Master(reply) => Ok(self.learn(reply.answer, reply.source).inode),
+            // A deferred rename leaves a directory in its parent.
+            Origin::Backlog(made) => Ok(made.parent),
+        }
+    }
+
+    /// The target of a symbolic link.
+    pub async fn readlink(&self, inode: InodeId) -> Result<Bytes, Error> {
+        let target = ask!(self.core.master, "the target of a link", readlink(inode));
+        match self.ask_unless_unsent(inode, target).await? {
+            Origin::Master(reply) => Ok(reply.answer),
+            Origin::Backlog(made) => match made.what {
+                Make::Symlink(target) => Ok(target),
+                _ => Err(FsError::Invalid(format!("inode {inode} is no symbolic link")).into()),
+            },
+        }
     }
 
     /// Another name for an inode, or the first one for a file of [`Dfs::create_unnamed`].
@@ -284,6 +312,7 @@ impl Dfs {
             tokio::select! {
                 biased;
                 () = file.until_starved(Duration::ZERO) => {}
+                () = self.core.master.backlog.until_stalled_with(file.inode) => {}
                 _ = file.flush() => {}
             }
         }
@@ -331,6 +360,9 @@ impl Dfs {
             return Ok(attr);
         }
         self.release_entry(parent, name);
+        if let Some(attr) = Box::pin(self.remove_unsent((parent, name), &change)).await? {
+            return Ok(attr);
+        }
         learn(self.change(change).await)
     }
 

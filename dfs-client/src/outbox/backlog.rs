@@ -274,10 +274,59 @@ impl Backlog {
         }
     }
 
+    /// Reads the entries, if they are complete and their delivery is stalled.
+    pub(crate) fn stalled<T>(&self, read: impl FnOnce(&Unsent) -> Option<T>) -> Option<T> {
+        let state = self.is_pending().then(|| self.state.lock())?;
+        (state.stall.is_some() && !self.is_interrupted()).then(|| read(&state.unsent))?
+    }
+
+    /// Waits until [`Backlog::stalled`] has a result.
+    pub(crate) async fn until_stalled<T>(&self, read: impl Fn(&Unsent) -> Option<T>) -> T {
+        let mut revisions = self.revision.subscribe();
+        loop {
+            if let Some(result) = self.stalled(&read) {
+                return result;
+            }
+            // The wait cannot fail, because `self` holds the sender.
+            let _ = revisions.changed().await;
+        }
+    }
+
+    /// Waits until the delivery is stalled with a change of this inode.
+    pub(crate) async fn until_stalled_with(&self, inode: InodeId) {
+        self.until(|backlog| backlog.is_stalled() && backlog.affects(inode))
+            .await;
+    }
+
+    /// Appends the entry of `make` to stalled entries. Returns whether it did. The caller locks the window.
+    pub(crate) fn extend(&self, make: impl FnOnce(&Unsent) -> Option<Entry>) -> bool {
+        let mut state = self.state.lock();
+        let is_stalled = state.stall.is_some() && self.is_pending() && !self.is_interrupted();
+        let Some(entry) = is_stalled.then(|| make(&state.unsent)).flatten() else {
+            return false;
+        };
+        // Calls about other inodes have stopped waiting, and must not begin again.
+        let stalls_at = state.stalls_at;
+        self.append(&mut state, [entry]);
+        state.stalls_at = stalls_at;
+        drop(state);
+        self.update(|_| {});
+        true
+    }
+
     /// Whether the delivery is stalled, and the inode or its entry `name` [is known](Unsent::shows) without it.
     pub(crate) fn shows(&self, inode: InodeId, name: Option<&Name>) -> bool {
-        let state = self.state.lock();
-        state.stall.is_some() && !self.is_interrupted() && state.unsent.shows(inode, name)
+        self.stalled(|unsent| Some(unsent.shows(inode, name))) == Some(true)
+    }
+
+    /// Whether the master's answer for this name is outdated, and so is a cached one.
+    pub(crate) fn hides(&self, directory: InodeId, name: &Name) -> bool {
+        self.affects(directory) && !self.state.lock().unsent.shows(directory, Some(name))
+    }
+
+    /// See [`Unsent::moves`].
+    pub(crate) fn moves(&self, inode: InodeId) -> bool {
+        self.state.lock().unsent.moves(inode)
     }
 
     /// See [`Unsent::overlay`].

@@ -20,6 +20,7 @@ pub(crate) use entry::modified_by;
 pub(crate) use entry::{Base, Entry, Places, Unsent};
 pub(crate) use leases::{ACQUIRED_IDLE_MAX, Terms};
 pub(crate) use lost::{Losses, Observer};
+pub(crate) use stalled::{Edit, Edits, removal_kind};
 pub(crate) use store::Store;
 pub use store::{SavedChanges, saved_changes};
 pub(crate) use unlocked::Unlocked;

@@ -3,13 +3,14 @@
 use crate::{
     error::Error,
     file::draft,
-    fs::Dfs,
+    fs::{Dfs, stalled::Origin},
     link::{Reply, ask},
 };
 use bytes::Bytes;
 use dfs_proto::{
     attr::{AclKind, FileKind, SetAttr},
     change::{Change, Changed, XattrMode},
+    error::FsError,
     id::InodeId,
 };
 
@@ -33,13 +34,19 @@ impl Dfs {
     pub async fn getxattr(&self, inode: InodeId, name: Bytes) -> Result<Bytes, Error> {
         let master = &self.core.master;
         let value = ask!(master, "an extended attribute", getxattr(inode, name));
-        Ok(value.await?.answer)
+        match self.ask_unless_unsent(inode, value).await? {
+            Origin::Master(reply) => Ok(reply.answer),
+            Origin::Backlog(_) => Err(FsError::NoAttribute.into()),
+        }
     }
 
     /// The names of all extended attributes.
     pub async fn listxattr(&self, inode: InodeId) -> Result<Vec<Bytes>, Error> {
         let names = ask!(self.core.master, "extended attributes", listxattr(inode));
-        Ok(names.await?.answer)
+        match self.ask_unless_unsent(inode, names).await? {
+            Origin::Master(reply) => Ok(reply.answer),
+            Origin::Backlog(_) => Ok(Vec::new()),
+        }
     }
 
     /// Sets an extended attribute. For an access-control list, `kill_set_group` means that the

@@ -11,13 +11,15 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 /// The query behind a read of pages.
 pub(super) const VIEW: &str = "a view of a file";
-/// The queries behind the resolution of a path. Their callers add the changes of a stalled backlog.
-const OF_PATHS: [&str; 5] = [
+/// The queries behind paths and `ls -l`. Their callers add the changes of a stalled backlog.
+const OF_PATHS: [&str; 7] = [
     "attributes",
     "a parent",
     "an access-control list",
     "a lookup",
     "an extended attribute",
+    "extended attributes",
+    "the target of a link",
 ];
 
 impl Master {

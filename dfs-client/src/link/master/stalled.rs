@@ -92,9 +92,10 @@ impl Master {
         let Some(target) = self.applied_entry(parent, name).await? else {
             return Ok(None);
         };
-        match target.kind {
-            FileKind::Directory => self.follow_backlog(&[target.inode]).await?,
-            _ => self.follow_unless_shown(target.inode, None).await?,
+        self.follow_unless_shown(target.inode, None).await?;
+        // The entries may need the directory, or give the file another name.
+        if target.kind == FileKind::Directory || self.backlog.moves(target.inode) {
+            self.follow_backlog(&[target.inode]).await?;
         }
         if !self.backlog.affects(parent) && !self.backlog.affects(target.inode) {
             return Ok(None);

@@ -2,22 +2,26 @@
 
 use super::{
     CALLER, Cluster,
-    behind::{content, deferred, mkdir, put, warm, writer},
+    behind::{change, content, deferred, mkdir, put, warm, writer},
     name, open,
     tapped::Tapped,
 };
+use bytes::Bytes;
 use dfs_client::{Dfs, Error, OpenFile, OpenHow};
 use dfs_host::disk::SimulatedDisk;
 use dfs_proto::{
+    attr::FileKind,
     block::Copies,
     change::{Changed, RenameMode},
     error::FsError,
     id::InodeId,
+    name::Name,
     service::{AdminClient, MasterResponse, MinionRequest},
     session::{FLOCK_RANGE, LockKind, LockWish},
 };
 use dfs_tests::wait::soon;
 use futures::future::join_all;
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 use std::{
     sync::{
         Arc,
@@ -254,8 +258,11 @@ async fn files_that_wait_for_space_are_never_hidden_and_outlast_removals() {
     assert_eq!(held.read(0, 1).await.map(drop), full);
     assert_eq!(held.write(None, b"x", false).await.map(drop), full);
     assert_eq!(ours.open(closed, OpenHow::default()).await.map(drop), full);
-    assert_eq!(ours.lookup(top, &name("new")).await.map(drop), full);
-    assert_eq!(ours.readdir(top, 0, 9, true).await.map(drop), full);
+    assert_eq!(ours.open(new, OpenHow::default()).await.map(drop), full);
+    let found = ours.lookup(top, &name("new")).await.unwrap();
+    assert_eq!((found.inode, found.size), (new, DATA.len() as u64));
+    let listing = ours.readdir(top, 0, 9, true).await.unwrap();
+    assert_eq!(listing.entries.len(), 5);
     assert_eq!(mkdir(&ours, top, "new").await.map(drop), full);
     assert_eq!(
         ours.rename(ROOT, &name("top"), ROOT, &name("to"), RenameMode::Replace)
@@ -278,6 +285,135 @@ async fn files_that_wait_for_space_are_never_hidden_and_outlast_removals() {
     assert_eq!(theirs.getattr(top).await.unwrap().size, 2);
     for inode in [closed, new] {
         assert!(content(&theirs, inode).await == DATA);
+    }
+}
+
+/// A name with its directory, and the inode, kind, mode, group, links, size and target that `ls -l` shows.
+type Row = (
+    (InodeId, Name),
+    (InodeId, FileKind, u16, u32, u32, u64, Bytes),
+);
+
+/// Lists a tree in pages of two, with each directory before its content.
+async fn listed(dfs: &Dfs, top: InodeId) -> Vec<Row> {
+    let (mut rows, mut directories) = (Vec::new(), vec![(top, 0)]);
+    while let Some((directory, after)) = directories.pop() {
+        let page = dfs.readdir(directory, after, 2, true).await.unwrap();
+        if !page.complete {
+            directories.push((directory, page.entries.last().unwrap().cookie));
+        }
+        for entry in page.entries {
+            let attr = dfs.lookup(directory, &entry.name).await.unwrap();
+            assert_eq!(Some(attr.inode), entry.attr.map(|attr| attr.inode));
+            assert!(dfs.listxattr(attr.inode).await.unwrap().is_empty());
+            let (mut size, mut target) = (attr.size, Bytes::new());
+            match attr.kind {
+                FileKind::Directory => {
+                    assert_eq!(dfs.parent(attr.inode).await, Ok(directory));
+                    directories.push((attr.inode, 0));
+                    size = 0;
+                }
+                FileKind::Symlink => target = dfs.readlink(attr.inode).await.unwrap(),
+                _ => {}
+            }
+            let facts = (
+                attr.inode, attr.kind, attr.mode, attr.gid, attr.links, size, target,
+            );
+            rows.push(((directory, entry.name), facts));
+        }
+    }
+    rows
+}
+
+/// Makes random changes, of which the later ones wait for space. Returns their directory.
+async fn stall_tree(ours: &Dfs, is_full: &AtomicBool, rng: &mut SmallRng) -> InodeId {
+    is_full.store(false, SeqCst);
+    // A failing change waits for the master, so a twin finds those that succeed.
+    let (mut twin, mut seeds) = (vec![warm(ours, "twin").await], vec![]);
+    for seed in Vec::from_iter((0..60).map(|_| rng.random())) {
+        let changed = change(ours, &mut SmallRng::seed_from_u64(seed), &mut twin).await;
+        seeds.extend(changed.is_ok().then_some(seed));
+    }
+    let mut directories = vec![warm(ours, "top").await];
+    let stored = rng.random_range(0..=seeds.len() / 2);
+    for (at, seed) in seeds.into_iter().enumerate() {
+        if at == stored {
+            let aside = warm(ours, "aside").await;
+            is_full.store(true, SeqCst);
+            deferred(put(ours, aside, "stalled", DATA));
+        }
+        let mut rng = SmallRng::seed_from_u64(seed);
+        if change(ours, &mut rng, &mut directories).await.is_err() {
+            break;
+        }
+    }
+    directories[0]
+}
+
+async fn deliver(ours: &Dfs, is_full: &AtomicBool) {
+    is_full.store(false, SeqCst);
+    // A call fails with ENOSPC until the next attempt.
+    while ours.holds_unsent(Duration::ZERO) {
+        let _ = timeout(SECOND, std::future::pending::<()>()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_stalled_tree_is_listed_and_removed_as_it_will_be_delivered() {
+    let (mut rng, mut removed_unsent) = (SmallRng::seed_from_u64(1), 0);
+    for round in 0..if dfs_tests::long() { 400 } else { 12 } {
+        let cluster = Tapped::simulated().await;
+        let (ours, is_full) = (cluster.writer().await, fill(&cluster));
+        let top = stall_tree(&ours, &is_full, &mut rng).await;
+        let mut shown = listed(&ours, top).await;
+        if round % 2 == 1 {
+            // The removals then travel in a request of their own.
+            let inner = &cluster.cluster;
+            inner.end_sessions(&inner.sessions().await).await;
+            ours.sync_names().await.unwrap_or_default();
+        }
+        let theirs = cluster.client().await;
+        for _ in 0..rng.random_range(0..=shown.len()) {
+            let ((parent, old), (inode, kind, ..)) = shown.choose(&mut rng).unwrap().clone();
+            let is_empty = shown.iter().all(|((above, _), _)| *above != inode);
+            let removed = match kind {
+                FileKind::Directory => ours.rmdir(parent, &old).await,
+                _ => ours.unlink(parent, &old).await,
+            };
+            let expected = is_empty.then_some(inode).ok_or(FsError::NotEmpty.into());
+            assert_eq!(removed.map(|attr| attr.inode), expected, "round {round}");
+            removed_unsent += usize::from(theirs.getattr(inode).await.is_err());
+            let count = std::mem::replace(&mut shown, listed(&ours, top).await).len();
+            assert_eq!(shown.len(), count - usize::from(is_empty), "round {round}");
+        }
+        deliver(&ours, &is_full).await;
+        let mut delivered = listed(&theirs, top).await;
+        delivered.sort_by(|one, other| one.0.cmp(&other.0));
+        shown.sort_by(|one, other| one.0.cmp(&other.0));
+        assert_eq!(delivered, shown, "round {round}");
+        assert!(theirs.lookup(ROOT, &name("dfs-conflicts")).await.is_err());
+        theirs.shutdown(SECOND).await.unwrap();
+    }
+    assert!(removed_unsent > 0);
+}
+
+#[tokio::test]
+async fn a_removal_of_an_unsent_name_removes_no_newer_work() {
+    let cluster = Tapped::simulated().await;
+    let (ours, theirs) = (cluster.writer().await, cluster.client().await);
+    let top = warm(&ours, "top").await;
+    let is_full = fill(&cluster);
+    deferred(put(&ours, top, "new", DATA));
+    let (new, first) = (name("new"), name("first"));
+    deferred(ours.rename(top, &new, top, &first, RenameMode::Replace));
+    ours.unlink(top, &first).await.unwrap();
+    ours.rmdir(ROOT, &name("top")).await.unwrap();
+    let newer = put(&theirs, top, "newer", b"newer").await.unwrap();
+    deliver(&ours, &is_full).await;
+    for dfs in [&ours, &theirs] {
+        assert_eq!(dfs.lookup(ROOT, &name("top")).await.unwrap().inode, top);
+        assert_eq!(dfs.lookup(top, &name("newer")).await.unwrap().inode, newer);
+        assert_eq!(content(dfs, newer).await, b"newer");
     }
 }
 

@@ -176,6 +176,52 @@ mod waiting {
     }
 
     #[test]
+    fn an_unsent_file_is_listed_and_removed_and_its_rename_blocks_no_other() {
+        let cluster = start(Shape {
+            mounts: 2,
+            ..Shape::default()
+        });
+        let [a, b] = cluster.paths();
+        shell::ok(&format!("cd {b:?}; mkdir from to; touch from/0; sync ."));
+        // One process makes all changes before the first batch can fail.
+        let script = r#"
+import os, signal, sys
+def put(path):
+    with open(path, "wb") as file:
+        file.write(bytes([7]) * 20000)
+os.mkdir("new")
+put("new/first")
+os.fsync(os.open("new/first", os.O_RDONLY))
+for minion in sys.argv[1:]:
+    os.kill(int(minion), signal.SIGSTOP)
+os.makedirs("new/tree/below")
+for path in ["new/moved", "new/saved", "new/tree/below/file"]:
+    put(path)
+os.rename("new/saved", "new/first")
+os.symlink("moved", "new/link")
+"#;
+        let minions = cluster.minions.iter().map(|one| one.pid().to_string());
+        let minions = Vec::from_iter(minions).join(" ");
+        shell::ok(&format!("cd {a:?}; python3 -c '{script}' {minions}"));
+        // This moves the changes to the backlog.
+        shell::ok(&format!("ls {b:?}/new"));
+        let mut moving = shell::start(&format!("cd {a:?}; mv new/moved to/"));
+        shell::ok(&format!(
+            "cd {a:?}; ls -lR new; [ \"$(ls new | xargs)\" = 'first link moved tree' ]
+            [ $(stat -Lc %s new/link) = 20000 ]
+            for _ in $(seq 10); do mv from/0 to/; mv to/0 from/; done
+            rm -r new/first new/tree new/link; [ $(ls new) = moved ]"
+        ));
+        assert!(moving.runs());
+        thaw_minions(&cluster);
+        moving.end(PATIENCE).assert_success();
+        await_content(&b.join("to/moved"));
+        assert_eq!(fs::read_dir(b.join("new")).expect("opens").count(), 0);
+        assert!(!b.join("dfs-conflicts").exists());
+        cluster.end();
+    }
+
+    #[test]
     fn an_unmount_names_its_unsent_files_and_the_next_mount_applies_them() {
         let mut cluster = with_options(&["--stop-timeout", "1s"]);
         let [_, theirs] = close_unsent(&cluster);

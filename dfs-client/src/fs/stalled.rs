@@ -1,0 +1,174 @@
+//! Shows and removes the inodes and names that exist only in a stalled backlog.
+//!
+//! The kernel locks a directory during a lookup or a removal, and the whole mount during a rename's lookups.
+//! A wait for minions or space there would block programs that need neither.
+
+use super::Dfs;
+use crate::{
+    call::Call,
+    error::Error,
+    file::{draft, predict},
+    link::{Reply, ask},
+    outbox::{Entry, removal_kind},
+    program::Program,
+};
+use dfs_proto::{
+    attr::{Acls, Attr, FileKind},
+    change::{Caller, Change, Changed, Make},
+    error::FsError,
+    id::InodeId,
+    name::Name,
+    time::Timestamp,
+};
+use futures::future::BoxFuture;
+
+/// The undelivered creation of an inode. Such an inode has no extended attributes.
+pub(super) struct Made {
+    pub(super) parent: InodeId,
+    pub(super) what: Make,
+    mode: u16,
+    caller: Caller,
+    time: Timestamp,
+}
+
+/// The source of the facts about an inode.
+pub(super) enum Origin<T> {
+    Master(Reply<T>),
+    Backlog(Box<Made>),
+}
+
+impl Dfs {
+    /// Awaits a query, unless the master cannot answer because the inode's creation is stalled.
+    pub(super) async fn ask_unless_unsent<T>(
+        &self,
+        inode: InodeId,
+        query: impl Future<Output = Result<Reply<T>, Error>>,
+    ) -> Result<Origin<T>, Error> {
+        let backlog = &self.core.master.backlog;
+        let creation = tokio::select! {
+            biased;
+            creation = backlog.until_stalled(|unsent| unsent.creation(inode)) => creation,
+            reply = query => return reply.map(Origin::Master),
+        };
+        let Change::Make {
+            parent,
+            what,
+            mode,
+            caller,
+            ..
+        } = creation.change
+        else {
+            return Err(Error::Unfitting("to a saved creation".to_owned()));
+        };
+        let time = creation.time;
+        Ok(Origin::Backlog(Box::new(Made {
+            parent,
+            what,
+            mode,
+            caller,
+            time,
+        })))
+    }
+
+    /// Fetches attributes that the cache lacks.
+    pub(super) async fn ask_attr(&self, inode: InodeId) -> Result<Attr, Error> {
+        let asked = ask!(self.core.master, "attributes", getattr(inode));
+        match self.ask_unless_unsent(inode, asked).await? {
+            Origin::Master(reply) => Ok(self.learn(reply.answer, reply.source)),
+            Origin::Backlog(made) => self.unsent_attr(inode, *made).await,
+        }
+    }
+
+    /// The attributes of an unsent inode. The future is boxed, because the directory may be unsent too.
+    fn unsent_attr(&self, inode: InodeId, made: Made) -> BoxFuture<'_, Result<Attr, Error>> {
+        Box::pin(async move {
+            // The directory allowed the creation, whatever has happened to it since.
+            let parent = Attr {
+                links: 2,
+                acls: Acls::default(),
+                ..self.getattr(made.parent).await?
+            };
+            let how = (&made.what, made.mode, made.caller);
+            let Some(Changed::Made { mut attr, .. }) = predict::make(parent, inode, how, made.time)
+            else {
+                return Err(FsError::Stale(inode).into());
+            };
+            let shown = self.core.master.backlog.stalled(|unsent| {
+                unsent.creation(inode)?;
+                unsent.overlay(&mut attr);
+                Some(attr)
+            });
+            match shown {
+                Some(attr) => Ok(attr),
+                None => self.getattr(inode).await,
+            }
+        })
+    }
+
+    /// Appends a removal to a stalled backlog whose entries it must follow. Returns the inode's attributes
+    /// afterwards, or `None` if the master must get the removal. The content stays, for the trash.
+    pub(super) async fn remove_unsent(
+        &self,
+        (parent, name): (InodeId, &Name),
+        change: &Change,
+    ) -> Result<Option<Attr>, Error> {
+        let (master, backlog) = (&self.core.master, &self.core.master.backlog);
+        // A window that cannot be stored moves to the backlog.
+        master.drain_current().await?;
+        while backlog.is_pending() {
+            let deliveries = backlog.deliveries();
+            let target = self.lookup(parent, name).await?;
+            let is_directory = target.kind == FileKind::Directory;
+            if !backlog.affects(target.inode) || removal_kind(change) != Some(is_directory) {
+                break;
+            }
+            if is_directory
+                && !self
+                    .readdir(target.inode, 0, 1, false)
+                    .await?
+                    .entries
+                    .is_empty()
+            {
+                return Err(FsError::NotEmpty.into());
+            }
+            let (directory, applied) = match backlog.affects(parent) {
+                true => (self.getattr(parent).await?, false),
+                false => (master.applied_attr(parent).await?, true),
+            };
+            // The master would refuse this removal (W5).
+            let is_squashed = [&directory, &target]
+                .iter()
+                .any(|attr| attr.uid == 0 || attr.gid == 0);
+            let session = draft::current(&self.core)
+                .filter(|session| !(session.read_only || session.squash && is_squashed));
+            let Some(session) = session.filter(|_| !Call::is_withdrawn()) else {
+                break;
+            };
+            master.lost.check_program(change)?;
+            let (time, program) = (master.now(), Program::current());
+            let mut window = session.window.lock();
+            let is_added = backlog.extend(|unsent| {
+                let found = unsent
+                    .stamps_for_removal((parent, name), &target, applied.then_some(&directory))
+                    .filter(|_| {
+                        deliveries == backlog.deliveries() && !session.ended.is_cancelled()
+                    })?;
+                let mut entry = Entry::new(change.clone(), time, target.inode, found);
+                (entry.origin, entry.program) = (session.id, program.map(|program| program.id));
+                entry.step.writer = program.map(|program| program.writer(&target, false));
+                entry.step.number = window.queue.skip(master.lease.abandoned());
+                master.lease.abandon(entry.step.number);
+                Some(entry)
+            });
+            drop(window);
+            if is_added {
+                self.core.attrs.forget_name(parent, name);
+                return Ok(Some(self.overlaid(target)));
+            }
+            if deliveries == backlog.deliveries() {
+                break;
+            }
+        }
+        Ok(None)
+    }
+}
