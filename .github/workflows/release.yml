@@ -1,4 +1,4 @@
-# Builds the packages of a tag such as v0.4.0, and publishes them with the image and the chart.
+# Builds the packages of a tag such as v0.5.0, and publishes them with the image and the chart.
 name: Release
 
 on:

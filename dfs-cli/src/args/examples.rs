@@ -202,7 +202,7 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "Remove files that were set aside.",
     ),
     (
-        "sudo dfs kubernetes --image registry.example/dfs:0.4.0",
+        "sudo dfs kubernetes --image registry.example/dfs:0.5.0",
         "Print the driver's manifests.",
     ),
     ("dfs machine list", "Show each machine's state."),
