@@ -18,6 +18,7 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     name::Name,
+    session::late::Permissions,
     time::Timestamp,
 };
 use futures::future::BoxFuture;
@@ -29,6 +30,8 @@ pub(super) struct Made {
     mode: u16,
     caller: Caller,
     time: Timestamp,
+    /// The directory's rights at that time, which decide the group.
+    above: Option<Permissions>,
 }
 
 /// The source of the facts about an inode.
@@ -47,7 +50,7 @@ impl Dfs {
         let backlog = &self.core.master.backlog;
         let creation = tokio::select! {
             biased;
-            creation = backlog.until_stalled(|unsent| unsent.creation(inode)) => creation,
+            creation = backlog.until_stalled(|unsent| unsent.creation(inode).cloned()) => creation,
             reply = query => return reply.map(Origin::Master),
         };
         let Change::Make {
@@ -56,17 +59,19 @@ impl Dfs {
             mode,
             caller,
             ..
-        } = creation.change
+        } = creation.deferred.change
         else {
             return Err(Error::Unfitting("to a saved creation".to_owned()));
         };
-        let time = creation.time;
+        let stamped = creation.found.first().and_then(|stamp| stamp.attributes);
+        let (time, above) = (creation.deferred.time, stamped.map(|(.., above)| above));
         Ok(Origin::Backlog(Box::new(Made {
             parent,
             what,
             mode,
             caller,
             time,
+            above,
         })))
     }
 
@@ -83,11 +88,14 @@ impl Dfs {
     fn unsent_attr(&self, inode: InodeId, made: Made) -> BoxFuture<'_, Result<Attr, Error>> {
         Box::pin(async move {
             // The directory allowed the creation, whatever has happened to it since.
-            let parent = Attr {
+            let mut parent = Attr {
                 links: 2,
                 acls: Acls::default(),
                 ..self.getattr(made.parent).await?
             };
+            if let Some(above) = made.above {
+                (parent.mode, parent.uid, parent.gid) = above;
+            }
             let how = (&made.what, made.mode, made.caller);
             let Some(Changed::Made { mut attr, .. }) = predict::make(parent, inode, how, made.time)
             else {

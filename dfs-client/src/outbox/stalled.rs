@@ -6,10 +6,7 @@ use dfs_proto::{
     change::{Change, CommitBytes, Make},
     id::InodeId,
     name::Name,
-    session::{
-        batch::Deferred,
-        late::{DEPTH_MAX, Stamp},
-    },
+    session::late::{DEPTH_MAX, Stamp, Step},
 };
 use std::collections::{BTreeSet, HashMap};
 
@@ -90,10 +87,10 @@ impl Unsent {
         self.of(inode).next().is_some() && self.of(inode).all(|entry| !entry.step.is_void)
     }
 
-    /// The change that makes an inode.
-    pub(crate) fn creation(&self, inode: InodeId) -> Option<Deferred> {
-        let first = &self.of(inode).next()?.step.deferred;
-        (first.inode == Some(inode) && self.predicts(inode)).then(|| first.clone())
+    /// The step that makes an inode.
+    pub(crate) fn creation(&self, inode: InodeId) -> Option<&Step> {
+        let first = &self.of(inode).next()?.step;
+        (first.deferred.inode == Some(inode) && self.predicts(inode)).then_some(first)
     }
 
     /// The inode that the entries leave under a name. The outer `None` means that the master must answer.
