@@ -204,7 +204,7 @@ pub trait Master {
     /// Replaces the session's distances. Needs revision 11.
     async fn distances(session: SessionId, distances: Distances) -> Result<Logged<()>, FsError>;
 
-    /// Returns the tags for a disk cache. Needs revision 11.
+    /// Returns the times that reveal a restore. Needs revision 11.
     async fn epoch_times(session: SessionId) -> Result<Logged<EpochTimes>, FsError>;
 
     /// Whether this client must check its root's permissions as those of user 65534. Needs revision 13.
