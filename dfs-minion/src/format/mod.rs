@@ -6,7 +6,7 @@
 //!
 //! All numbers are little-endian. Every part has its own CRC-32C. Checksums of piece headers and
 //! trailers also cover the block id, which exposes bytes from another block.
-//! docs/internals/on-disk.md has the full description, with golden bytes that the tests here pin.
+//! docs/internals/on-disk.md has the full description, and the tests here pin its golden bytes.
 
 mod footer;
 mod header;
