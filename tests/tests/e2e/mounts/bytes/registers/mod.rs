@@ -310,6 +310,10 @@ impl Player {
     fn contents(&self, register: usize, file: &File) -> io::Result<Vec<u8>> {
         let mut found = vec![0; self.registers[register].bytes + 1];
         let len = file.read_at(&mut found, 0)?;
+        // After cached pages, the kernel reports a failed page by a short count. That is no end of file.
+        if len < found.len() - 1 && file.read_at(&mut [0], len as u64)? > 0 {
+            return Err(io::Error::other(format!("a read ended after {len} bytes")));
+        }
         found.truncate(len);
         Ok(found)
     }
