@@ -8,7 +8,7 @@ pub(crate) mod handover;
 mod lifecycle;
 mod listing;
 pub(crate) mod locks;
-mod names;
+pub(crate) mod names;
 mod outage;
 mod past;
 mod reset;

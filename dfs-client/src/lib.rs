@@ -31,6 +31,7 @@ pub use fs::{
     handle::OpenFile,
     handover::Handover,
     locks::Locked,
+    names::stalls::Naming,
     succession::{Resumed, Successor},
 };
 

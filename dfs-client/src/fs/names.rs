@@ -4,6 +4,7 @@ mod hot;
 mod make;
 mod prefetch;
 mod rename;
+pub(crate) mod stalls;
 mod survey;
 mod xattr;
 

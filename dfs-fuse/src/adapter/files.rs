@@ -14,7 +14,7 @@ use crate::{
     retries,
 };
 use bytes::Bytes;
-use dfs_client::{Error, OpenFile, OpenHow, Opened, Seek, Waiting};
+use dfs_client::{Error, Naming, OpenFile, OpenHow, Opened, Seek, Waiting};
 use dfs_proto::{change::Caller, error::FsError, extent::FileRange, id::InodeId, name::Name};
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyCreate, ReplyData,
@@ -237,7 +237,8 @@ impl Adapter {
         let (synced, counted) = (is_synced(flags), self.counted.file(flags));
         let (name_here, invalidator) = (name.clone(), self.invalidator.clone());
         let (requester, squash) = (Requester::of(request), self.squash());
-        let retries = self.answers.retries.clone();
+        let attempt = self.attempt(asked, Naming::of(asked.inode, name.as_ref()));
+        let is_last = attempt.is_last;
         let work = async move {
             squash.check(asked.inode, Need::Create).await?;
             let user = (requester, caller.uid, &squash);
@@ -249,7 +250,7 @@ impl Adapter {
                     Err(Error::Refused(FsError::Exists)) if !exclusive => {}
                     created => return Ok((created?, true)),
                 }
-                if !retries.is_running() {
+                if !is_last {
                     return Err(winner::LOOK_AGAIN.into());
                 }
                 if let Some(opened) =
@@ -260,29 +261,28 @@ impl Adapter {
                 }
             }
         };
-        self.answers
-            .later(asked, reply, work, move |reply, ((attr, file), keeps)| {
-                record_appends(&file, flags);
-                let handle = files.hold(HeldFile {
-                    file,
-                    synced,
-                    direct,
-                    counted,
-                    runs: false,
-                    writes: true,
-                    updates: is_updated(flags),
-                    flushes: true,
-                    begins: AtomicBool::new(!keeps),
-                    opener: retries::thread(),
-                    has_no_turn: false.into(),
-                    has_joined: false.into(),
-                    truncations: attr.truncations.into(),
-                });
-                let mut opened = (handle, direct_flags(flags));
-                opened.1.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
-                replier.created(reply, (asked.inode, name.as_ref()), attr, opened);
-                drop(held);
+        self.change_later(attempt, reply, work, move |reply, ((attr, file), keeps)| {
+            record_appends(&file, flags);
+            let handle = files.hold(HeldFile {
+                file,
+                synced,
+                direct,
+                counted,
+                runs: false,
+                writes: true,
+                updates: is_updated(flags),
+                flushes: true,
+                begins: AtomicBool::new(!keeps),
+                opener: retries::thread(),
+                has_no_turn: false.into(),
+                has_joined: false.into(),
+                truncations: attr.truncations.into(),
             });
+            let mut opened = (handle, direct_flags(flags));
+            opened.1.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
+            replier.created(reply, (asked.inode, name.as_ref()), attr, opened);
+            drop(held);
+        });
     }
 
     /// Reads a range, inline if it is cached.

@@ -7,7 +7,7 @@ mod retry;
 use super::shared::{Adapter, asked, caller, done, named};
 use super::squash::Need;
 use crate::{answer::Request as Asked, attr, metrics::Verb, top};
-use dfs_client::{Dfs, Error, OpenFile, absence};
+use dfs_client::{Dfs, Error, Naming, OpenFile, absence};
 use dfs_proto::{
     attr::Attr,
     change::{Caller, Make, Remover, RenameMode},
@@ -97,7 +97,7 @@ impl Adapter {
         self.answers.later(asked, reply, work, respond);
     }
 
-    /// Answers a getattr after the wait of a repeated rename. Returns the reply of any other caller.
+    /// Answers a getattr after the wait of a repeated change. Returns the reply of any other caller.
     pub(super) fn delay_attributes(&self, inode: INodeNo, reply: ReplyAttr) -> Option<ReplyAttr> {
         let detour = self.answers.detours.wait(&self.dfs);
         let Some(detour) = detour.filter(|_| !self.past.has(inode)) else {
@@ -153,11 +153,14 @@ impl Adapter {
         let held = self.invalidator.holds(vec![asked.inode]);
         let (mode, made) = (attr::permissions(mode), name.clone());
         let squash = self.squash();
+        // The kernel does not repeat the bind(2) of a socket.
+        let naming = Naming::of(asked.inode, (what != Make::Socket).then_some(&name));
         let work = async move {
             squash.check(asked.inode, Need::Create).await?;
             dfs.make(asked.inode, &made, what, mode, caller).await
         };
-        self.answers.later(asked, reply, work, move |reply, attr| {
+        let attempt = self.attempt(asked, naming);
+        self.change_later(attempt, reply, work, move |reply, attr| {
             replier.entry(reply, (asked.inode, &name), Some(attr));
             drop(held);
         });
@@ -259,7 +262,8 @@ impl Adapter {
         let references = replier.references.clone();
         let renaming = (asked.inode != to).then(|| self.follower.renaming.clone());
         let invalidator = self.invalidator.clone();
-        let names = [(asked.inode, name.clone()), (to, new_name.clone())];
+        let mut naming = Naming::of(asked.inode, Some(&name));
+        naming.names.push((to, new_name.clone()));
         let work = async move {
             let _held = (held, renaming);
             let back = if exchanges { asked.inode } else { to };
@@ -279,10 +283,15 @@ impl Adapter {
             invalidate_listings();
             Ok(())
         };
-        self.rename_later((asked, names), reply, work, move |reply| {
-            replier.moved(reply, (to, &moved), (asked.inode, exchanged.as_ref()));
-            drop(record);
-        });
+        self.change_later(
+            self.attempt(asked, naming),
+            reply,
+            work,
+            move |reply, ()| {
+                replier.moved(reply, (to, &moved), (asked.inode, exchanged.as_ref()));
+                drop(record);
+            },
+        );
     }
 
     /// Creates a hard link.
@@ -305,7 +314,12 @@ impl Adapter {
             squash.check(parent, Need::Create).await?;
             dfs.link(asked.inode, parent, &linked).await
         };
-        self.answers.later(asked, reply, work, move |reply, attr| {
+        let naming = Naming {
+            linked: Some(asked.inode),
+            ..Naming::of(parent, Some(&name))
+        };
+        let attempt = self.attempt(asked, naming);
+        self.change_later(attempt, reply, work, move |reply, attr| {
             replier.entry(reply, (parent, &name), Some(attr));
             drop(held);
         });

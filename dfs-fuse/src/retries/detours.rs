@@ -1,23 +1,19 @@
-//! Makes a rename wait for stalled changes outside the kernel's locks.
+//! Makes a rename, link or creation wait for stalled changes outside the kernel's locks.
 //!
-//! The kernel locks both directories for a rename, and between two directories also all other such renames.
+//! The kernel locks the directories of such a call, and for a rename between two directories also all other such renames.
 //! After ESTALE it unlocks, and resolves the paths once more. The mount delays a request of that resolution.
 
 use crate::retries::thread;
-use dfs_client::Dfs;
-use dfs_proto::{id::InodeId, name::Name};
+use dfs_client::{Dfs, Naming};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{fs, io::ErrorKind, num::NonZeroUsize};
 
 const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
-/// The source and the target of a rename.
-type Names = [(InodeId, Name); 2];
-
-/// The rename that each thread repeats, and whether it has waited.
+/// The change that each thread repeats, and whether it has waited.
 #[derive(Debug)]
-pub(crate) struct Detours(Mutex<LruCache<u32, (Names, bool)>>);
+pub(crate) struct Detours(Mutex<LruCache<u32, (Naming, bool)>>);
 
 impl Default for Detours {
     fn default() -> Detours {
@@ -28,9 +24,9 @@ impl Default for Detours {
 }
 
 impl Detours {
-    /// Returns once the current rename must get ESTALE.
-    pub(crate) async fn begin(&self, dfs: &Dfs, names: &Names) {
-        dfs.until_rename_stalls(names).await;
+    /// Returns once the current change must get ESTALE.
+    pub(crate) async fn begin(&self, dfs: &Dfs, names: &Naming) {
+        dfs.until_naming_stalls(names).await;
         // A thread of the kernel does not repeat its call, and unseen callers share one id.
         let program = fs::read_link(format!("/proc/{}/exe", thread()));
         if program.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
@@ -45,11 +41,11 @@ impl Detours {
         let (names, has_waited) = threads.get_mut(&thread()).filter(|(_, has)| !has)?;
         *has_waited = true;
         let (dfs, names) = (dfs.clone(), names.clone());
-        Some(async move { dfs.until_rename_resumes(&names).await })
+        Some(async move { dfs.until_naming_resumes(&names).await })
     }
 
-    /// Returns whether the current rename is the repetition.
-    pub(crate) fn end(&self, names: &Names) -> bool {
+    /// Returns whether the current change is the repetition.
+    pub(crate) fn end(&self, names: &Naming) -> bool {
         let ended = self.0.lock().pop(&thread());
         ended.is_some_and(|(earlier, _)| earlier == *names)
     }

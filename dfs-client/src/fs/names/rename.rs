@@ -1,7 +1,6 @@
 //! rename: flushes the moved file, and updates the cached names of both directories.
 
 use crate::{
-    call::Call,
     error::Error,
     file::ignore_quota_error,
     fs::Dfs,
@@ -18,11 +17,7 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
 };
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// The interval between the checks whether a rename needs stalled changes.
-const STALL_POLL: Duration = Duration::from_millis(500);
+use tokio::time::Instant;
 
 impl Dfs {
     /// Renames an entry. Syncs the source first if it would otherwise replace more durable data
@@ -72,58 +67,6 @@ impl Dfs {
             }
         };
         learn(renamed)
-    }
-
-    /// Returns once the rename of the present [`Call`] waits for changes that lack minions or space.
-    /// It has changed no name, so the caller may cancel it before its next poll.
-    pub async fn until_rename_stalls(&self, names: &[(InodeId, Name); 2]) {
-        loop {
-            sleep(STALL_POLL).await;
-            let is_stalled = self.is_starved(&names[0])
-                || self.core.master.backlog.is_stalled() && self.needs_backlog(names).await;
-            if is_stalled && !Call::is_sent() {
-                return;
-            }
-        }
-    }
-
-    /// Waits until those changes are delivered or refused.
-    pub async fn until_rename_resumes(&self, names: &[(InodeId, Name); 2]) {
-        while self.is_starved(&names[0])
-            || self.core.master.backlog.is_interrupted()
-            || self.needs_backlog(names).await
-        {
-            if *self.core.master.is_denied.borrow() {
-                return;
-            }
-            sleep(STALL_POLL).await;
-        }
-    }
-
-    fn is_starved(&self, (parent, name): &(InodeId, Name)) -> bool {
-        let inode = self.last_named(*parent, name);
-        inode
-            .and_then(|inode| self.table.get(inode))
-            .is_some_and(|file| file.is_starved())
-    }
-
-    /// Whether a rename of these names would wait for the backlog.
-    async fn needs_backlog(&self, names: &[(InodeId, Name)]) -> bool {
-        let (master, backlog) = (&self.core.master, &self.core.master.backlog);
-        if !backlog.is_pending() || backlog.refusal().is_some() {
-            return false;
-        }
-        let is_concerned = |attr: Attr| {
-            backlog.affects(attr.inode)
-                || attr.kind == FileKind::Directory && backlog.may_lie_below(attr.inode)
-        };
-        for (parent, name) in names {
-            let found = Box::pin(master.applied_entry(*parent, name)).await;
-            if backlog.affects(*parent) || found.ok().flatten().is_some_and(is_concerned) {
-                return true;
-            }
-        }
-        false
     }
 
     /// Records the source of a rename in the journal. Hold the result until the program has the answer.

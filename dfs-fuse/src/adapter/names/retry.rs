@@ -1,9 +1,13 @@
 //! The calls that the kernel repeats after ESTALE. The results of their lookups stay usable.
 
 use super::outage::Lookup;
-use crate::{adapter::shared::Adapter, answer::Request as Asked, top};
+use crate::{
+    adapter::shared::Adapter,
+    answer::{Refuse, Request as Asked},
+    top,
+};
 use bytes::Bytes;
-use dfs_client::{Dfs, Error};
+use dfs_client::{Dfs, Error, Naming};
 use dfs_host::task;
 use dfs_proto::{
     attr::{Attr, FileKind},
@@ -11,13 +15,20 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
 };
-use fuser::{Errno, ReplyEmpty, ReplyEntry};
+use fuser::{Errno, ReplyEntry};
 use futures::future::OptionFuture;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// How long a found file waits for the caller's next request, while the master answers.
 const PINNED_FOR: Duration = Duration::from_secs(8);
+
+/// One of the kernel's two attempts at a change of names.
+pub(in crate::adapter) struct Attempt {
+    asked: Asked,
+    naming: Naming,
+    pub(in crate::adapter) is_last: bool,
+}
 
 impl Adapter {
     /// Turns a lookup in a removed directory into ENOENT, unless a stale entry may have led there. The
@@ -30,33 +41,45 @@ impl Adapter {
         }
     }
 
-    /// Runs a rename, and has the kernel repeat it if it [stalls](crate::retries::detours).
-    pub(super) fn rename_later(
+    /// Begins a change of names. It must not get ESTALE if the kernel is already repeating it.
+    pub(in crate::adapter) fn attempt(&self, asked: Asked, naming: Naming) -> Attempt {
+        Attempt {
+            asked,
+            is_last: self.answers.detours.end(&naming) || self.answers.retries.is_running(),
+            naming,
+        }
+    }
+
+    /// Runs a change of names, and has the kernel repeat it if it [stalls](crate::retries::detours).
+    pub(in crate::adapter) fn change_later<R: Refuse, T: Send + 'static>(
         &self,
-        (asked, names): (Asked, [(InodeId, Name); 2]),
-        reply: ReplyEmpty,
-        rename: impl Future<Output = Result<(), Error>> + Send + 'static,
-        done: impl FnOnce(ReplyEmpty) + Send + 'static,
+        Attempt {
+            asked,
+            naming,
+            is_last,
+        }: Attempt,
+        reply: R,
+        change: impl Future<Output = Result<T, Error>> + Send + 'static,
+        done: impl FnOnce(R, T) + Send + 'static,
     ) {
         let (dfs, detours) = (self.dfs.clone(), self.answers.detours.clone());
-        let is_last = detours.end(&names) || self.answers.retries.is_running();
-        let (rename, invalidator) = (Box::pin(rename), self.invalidator.clone());
+        let (change, invalidator) = (Box::pin(change), self.invalidator.clone());
         let work = async move {
             tokio::select! {
                 biased;
-                renamed = rename => return renamed.map(|()| true),
-                () = detours.begin(&dfs, &names), if !is_last => {}
+                changed = change => return changed.map(Some),
+                () = detours.begin(&dfs, &naming), if !is_last => {}
             }
             // A path of one name needs no request but that for its directory's rights.
-            for (parent, _) in names {
+            for (parent, _) in naming.names {
                 invalidator.attributes(parent);
             }
-            Ok(false)
+            Ok(None)
         };
         self.answers
-            .later(asked, reply, work, |reply, is_done| match is_done {
-                true => done(reply),
-                false => reply.error(Errno::ESTALE),
+            .later(asked, reply, work, |reply, changed| match changed {
+                Some(changed) => done(reply, changed),
+                None => reply.refuse(Errno::ESTALE),
             });
     }
 

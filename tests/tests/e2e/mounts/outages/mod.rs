@@ -195,7 +195,7 @@ os.fsync(os.open("new/first", os.O_RDONLY))
 for minion in sys.argv[1:]:
     os.kill(int(minion), signal.SIGSTOP)
 os.makedirs("new/tree/below")
-for path in ["new/moved", "new/saved", "new/tree/below/file"]:
+for path in ["new/kept", "new/moved", "new/saved", "new/tree/below/file"]:
     put(path)
 os.rename("new/saved", "new/first")
 os.symlink("moved", "new/link")
@@ -205,18 +205,36 @@ os.symlink("moved", "new/link")
         shell::ok(&format!("cd {a:?}; python3 -c '{script}' {minions}"));
         // This moves the changes to the backlog.
         shell::ok(&format!("ls {b:?}/new"));
-        let mut moving = shell::start(&format!("cd {a:?}; mv new/moved to/"));
+        let changes = [
+            "mv new/moved to/",
+            "echo > new/made",
+            "ln new/kept from/linked",
+            "cd new; mkdir folder",
+            "cd new; ln -s made pointer",
+        ];
+        let mut waiting = changes.map(|change| shell::start(&format!("cd {a:?}; {change}")));
+        let mounts = format!("{} mounts", binary("dfs").display());
+        wait::until(PATIENCE, "the changes to wait", || {
+            let (ours, said) = (format!("{} ", a.display()), shell::run(&mounts).output);
+            said.lines()
+                .any(|line| line.starts_with(&ours) && line.ends_with("5 requests wait"))
+        });
         shell::ok(&format!(
-            "cd {a:?}; ls -lR new; [ \"$(ls new | xargs)\" = 'first link moved tree' ]
+            "cd {a:?}; ls -lR new; [ \"$(ls new | xargs)\" = 'first kept link moved tree' ]
             [ $(stat -Lc %s new/link) = 20000 ]
             for _ in $(seq 10); do mv from/0 to/; mv to/0 from/; done
-            rm -r new/first new/tree new/link; [ $(ls new) = moved ]"
+            rm -r new/first new/tree new/link; [ \"$(ls new | xargs)\" = 'kept moved' ]"
         ));
-        assert!(moving.runs());
+        assert!(waiting.iter_mut().all(|change| change.runs()));
         thaw_minions(&cluster);
-        moving.end(PATIENCE).assert_success();
-        await_content(&b.join("to/moved"));
-        assert_eq!(fs::read_dir(b.join("new")).expect("opens").count(), 0);
+        for change in waiting {
+            change.end(PATIENCE).assert_success();
+        }
+        for path in ["to/moved", "from/linked"] {
+            await_content(&b.join(path));
+        }
+        let names = shell::ok(&format!("ls {b:?}/new | xargs"));
+        assert_eq!(names, "folder kept made pointer\n");
         assert!(!b.join("dfs-conflicts").exists());
         cluster.end();
     }
