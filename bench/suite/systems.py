@@ -20,7 +20,15 @@ SYSTEMS = [BASELINE, *OWN, *PEERS]
 CEPH_DAEMONS = "ceph-mon", "ceph-mgr", "ceph-osd", "ceph-mds", "ceph-fuse"
 
 # The programs of each system, with their Debian packages. g++ brings the headers that the trees consist of.
-COMMON = {"fio": "fio", "git": "git", "rsync": "rsync", "ip": "iproute2", "fusermount3": "fuse3", "g++": "g++"}
+COMMON = {
+    "fio": "fio",
+    "git": "git",
+    "rsync": "rsync",
+    "ip": "iproute2",
+    "ping": "iputils-ping",
+    "fusermount3": "fuse3",
+    "g++": "g++",
+}
 PROGRAMS = {
     "moosefs": {"mfsmaster": "moosefs-master", "mfschunkserver": "moosefs-chunkserver", "mfsmount": "moosefs-client"},
     "gluster": {"glusterd": "glusterfs-server", "glusterfs": "glusterfs-client"},
