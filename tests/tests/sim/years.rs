@@ -34,11 +34,13 @@ const PAGES: usize = 256;
 const FILES: [&str; 3] = ["image", "log", "other log"];
 /// The days after which the first snapshots have expired. Each log is emptied twice in them.
 const PERIOD: usize = 16;
+/// The most rows and bytes at rest, at any age. They cover the snapshots' own rows, and three copies of the files.
+const AT_REST: [u64; 2] = [300, 5_000_000];
 
 /// The day whose work is not done yet.
 type Next = Rc<Cell<Option<usize>>>;
 
-/// Runs the periods of writes, and one at rest.
+/// Runs an odd number of periods of writes, and one at rest.
 pub(crate) fn live(run: &mut Run, periods: usize) -> Option<()> {
     let (next, mut sums, mut cuts) = (Next::default(), vec![[0; 4]; periods], 0);
     // Each further host would slow every step of the simulation.
@@ -62,9 +64,15 @@ pub(crate) fn live(run: &mut Run, periods: usize) -> Option<()> {
             (run.world.book()).violated(format!("day {day}: runs and extents are {layouts:?}"));
         }
     }
-    let last = sums[periods - 1];
-    // Steady growth would give five thirds. The extents depend on the days on which a gather has failed.
-    let grows = |(at, quarters): (usize, u64)| last[at] * 4 > sums[1][at] * quarters;
+    let [rows, _, bytes, _] = sizes(&run.world);
+    if rows > AT_REST[0] || bytes > AT_REST[1] {
+        (run.world.book()).violated(format!("{rows} rows and {bytes} bytes remain at rest"));
+    }
+    // A period's sizes depend on the days on which a gather has failed, so this compares two halves.
+    // Steady growth would give at least five thirds.
+    let (early, late) = sums[1..].split_at(periods / 2);
+    let total = |half: &[[u64; 4]], at: usize| half.iter().map(|sum| sum[at]).sum::<u64>();
+    let grows = |(at, quarters): (usize, u64)| total(late, at) * 4 > total(early, at) * quarters;
     if (0..).zip([5, 5, 5, 6]).any(grows) || cuts == 0 {
         let wrong = format!("rows, blocks, bytes and extents after {cuts} cuts: {sums:?}");
         run.world.book().violated(wrong);
