@@ -2,7 +2,7 @@
 
 use super::{
     quota::is_quota,
-    state::{Batch, Committed, Content, File, Stage, State},
+    state::{Batch, Buffered, Committed, Content, File, Stage, State},
 };
 use crate::{
     error::Error,
@@ -253,7 +253,7 @@ impl File {
         self.core.blocks.committed(&proposal.extents, &synced);
         // A program's truncation recalls the write lease first. The seal of a dead writer's block does
         // not, so the bytes that it has clipped go to the backlog (W6).
-        if proposal.exceeds(attr.size) && self.state.lock().is_claimed {
+        if proposal.exceeds(attr.size) && self.state.lock().buffered == Buffered::Claimed {
             self.core.master.interrupt(&session);
             self.state.lock().base.stamp.version = None;
         }

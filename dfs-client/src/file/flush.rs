@@ -3,7 +3,7 @@
 //! Errors are recorded on the file and reported once per handle. A timed-out wait is returned only
 //! to its caller, because the write-back continues.
 
-use super::state::{File, State};
+use super::state::{Buffered, File, Mapping, State};
 use crate::{error::Error, write::Charge};
 use dfs_host::task;
 use dfs_proto::time::Timestamp;
@@ -67,7 +67,7 @@ impl File {
             (offset, data) = (place - u64::from(gap), &padded);
         }
         if !claimed
-            && state.was_passed
+            && state.mapping == Mapping::Passed
             && state.has_write_lease()
             && !state.committed.stale
             && !self.is_late(&state)
@@ -82,7 +82,11 @@ impl File {
             data = inside;
         }
         let is_first = state.buffer.is_empty();
-        state.has_only_pages = !claimed && (is_first || state.has_only_pages);
+        if claimed {
+            state.buffered = Buffered::Claimed;
+        } else if is_first {
+            state.buffered = Buffered::Pages;
+        }
         let buffer = &mut state.buffer;
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();
@@ -91,14 +95,11 @@ impl File {
         if is_first || !claimed {
             // The time at which a page was changed is unknown.
             state.base.since = if claimed { mtime } else { Timestamp::EPOCH };
-            state.is_claimed &= !is_first;
-
             self.note_base(&mut state);
         } else if was_committing {
             self.record_base(&mut state);
         }
         let has_many_records = self.record_write(&mut state, offset, data, kill_privileges);
-        state.is_claimed |= claimed;
         let starts_write_back = has_many_records || put.starts_write_back && !state.fits_a_batch();
         drop(state);
         if put.overwritten > 0 {

@@ -1,6 +1,6 @@
 //! Records the writes of an open file in the journal, and rebuilds the file in a later process.
 
-use super::state::{File, State};
+use super::state::{File, Mapping, State};
 use crate::outbox::Base;
 use crate::{
     error::Error,
@@ -21,7 +21,7 @@ impl File {
     /// Records the bytes of all later writes.
     pub(crate) fn record_writes(&self) {
         let mut state = self.state.lock();
-        state.may_be_mapped = true;
+        state.mapping = state.mapping.max(Mapping::Possible);
         state.records_writes = self.core.master.journal.file().is_some();
         self.record_base(&mut state);
         if state.unsent.is_some() {

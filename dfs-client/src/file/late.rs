@@ -1,6 +1,6 @@
 //! An open file through an interruption: gives its dirty data to the backlog, and continues afterwards.
 
-use super::state::{Batch, File, State};
+use super::state::{Batch, File, Mapping, State};
 use crate::{error::Error, link::Session, outbox::Entry, program::Program};
 use dfs_proto::{
     change::{CommitBytes, FileCommit},
@@ -71,7 +71,7 @@ impl File {
 
     /// Whether a mapping may have dirty pages.
     pub(crate) fn may_be_mapped(&self) -> bool {
-        self.state.lock().may_be_mapped
+        self.state.lock().mapping != Mapping::Impossible
     }
 
     /// Continues after a round, unless the file must be opened at the master first.

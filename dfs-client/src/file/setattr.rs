@@ -2,7 +2,10 @@
 //!
 //! This includes data about to be truncated, because readers must see it until then.
 
-use super::{quota::ignore_quota_error, state::File};
+use super::{
+    quota::ignore_quota_error,
+    state::{File, Mapping},
+};
 use crate::{
     error::Error,
     link::{Reply, Source},
@@ -58,7 +61,9 @@ impl File {
             let turn = Turn { file: self, _alone };
             self.settled().await?;
             let flushed = self.flush().await;
-            self.state.lock().is_claimed &= flushed.is_err();
+            if flushed.is_ok() {
+                self.state.lock().buffered.release();
+            }
             ignore_quota_error(flushed)?;
             let _lane = self.lane.lock().await;
             ignore_quota_error(self.commit_held(false).await.map(drop))?;
@@ -97,9 +102,8 @@ impl File {
     ) -> Result<(View, Source), Error> {
         let turn = self.in_order().await?;
         // The kernel goes on writing back the pages of other handles during such an open.
-        if self.may_be_mapped() {
-            let state = &mut *self.state.lock();
-            state.was_passed |= state.handles > 1;
+        if self.may_be_mapped() && !self.is_alone() {
+            self.state.lock().mapping = Mapping::Passed;
         }
         let change = Change::Open {
             inode: self.inode,

@@ -2,7 +2,11 @@
 //!
 //! Its accepted bytes are parked outside the dirty-byte budget, and further writes wait before they take any.
 
-use super::{core::Core, progress::Progress, state::File};
+use super::{
+    core::Core,
+    progress::Progress,
+    state::{Buffered, File},
+};
 use crate::{
     call::Call,
     error::Error,
@@ -105,7 +109,7 @@ impl File {
     pub(crate) async fn spare_pages(&self, round: u64) {
         let has_pages = {
             let state = self.state.lock();
-            state.has_only_pages && !state.buffer.is_empty()
+            state.buffered == Buffered::Pages && !state.buffer.is_empty()
         };
         if !has_pages || self.core.blocks.starved().contains(&self.policy()) {
             return;

@@ -3,7 +3,12 @@
 
 use crate::{
     error::Error,
-    file::{File, progress::Progress, starved},
+    file::{
+        File,
+        progress::Progress,
+        starved,
+        state::{Buffered, Mapping},
+    },
 };
 use futures::StreamExt;
 use std::{
@@ -60,7 +65,9 @@ impl File {
             let passes = since.elapsed() >= WITHHELD_WAIT
                 && self.may_be_mapped()
                 && self.core.cache_holder.withholds_pages(self.inode);
-            self.state.lock().was_passed |= passes;
+            if passes {
+                self.state.lock().mapping = Mapping::Passed;
+            }
             passes
         };
         self.forget_bytes(passes, || {
@@ -101,10 +108,13 @@ impl File {
     /// Like [`File::commit_all`], but may leave mapped pages to a task. No write lease covers them, so
     /// their commit waits for other clients, whose commit of another file may wait for this one (L3).
     async fn commit_for_recall(self: &Arc<Self>) {
-        if !self.is_unsent() || !self.may_be_mapped() || self.state.lock().is_claimed {
+        let is_claimed = self.state.lock().buffered == Buffered::Claimed;
+        if !self.is_unsent() || !self.may_be_mapped() || is_claimed {
             self.commit_all().await;
             let state = &mut *self.state.lock();
-            state.is_claimed &= self.is_late(state);
+            if !self.is_late(state) {
+                state.buffered.release();
+            }
             return;
         }
         let is_held_up = || {
@@ -118,7 +128,7 @@ impl File {
         let mut task = self.core.runtime.spawn(work);
         while timeout(RETRY_INTERVAL, &mut task).await.is_err() {
             if is_held_up() {
-                self.state.lock().was_passed = true;
+                self.state.lock().mapping = Mapping::Passed;
                 return;
             }
         }

@@ -2,8 +2,13 @@
 
 use super::content::Content;
 use super::{
-    buffer::WriteBuffer, committed::Committed, durability::Durability, errors::Errors,
-    pages::KernelPages, write_lease::WriteLease,
+    buffer::WriteBuffer,
+    committed::Committed,
+    durability::Durability,
+    errors::Errors,
+    mapping::{Buffered, Mapping},
+    pages::KernelPages,
+    write_lease::WriteLease,
 };
 use crate::outbox::Base;
 use crate::{
@@ -51,19 +56,12 @@ pub(in crate::file) struct State {
     pub(in crate::file) round: u64,
     /// The backlog has changes of the file, so its content is unknown.
     pub(in crate::file) is_collected: bool,
-    /// The uncommitted data includes writes under a lease, and not only pages of a mapping.
-    pub(in crate::file) is_claimed: bool,
+    pub(in crate::file) mapping: Mapping,
+    pub(in crate::file) buffered: Buffered,
     /// The start and the last batch of the commit that the master has not answered.
     pub(in crate::file) proposed: Option<(Instant, u64)>,
-    /// A recall or an open has passed mapped pages, so a truncation may have overtaken them.
-    pub(in crate::file) was_passed: bool,
-    /// No write under a lease has entered the buffer since it was empty.
-    pub(in crate::file) has_only_pages: bool,
-
     /// The journal gets the bytes of each write (J9).
     pub(in crate::file) records_writes: bool,
-    /// A handle has asked for that, as each one does that can dirty a mapping.
-    pub(in crate::file) may_be_mapped: bool,
     /// The journal's mark of uncommitted data that a successor cannot send.
     pub(in crate::file) unsent: Option<Recorded>,
 }
@@ -130,13 +128,10 @@ impl File {
             pages: KernelPages::default(),
             errors: Errors::new(journal.clone()),
             is_collected: false,
-            is_claimed: false,
+            mapping: Mapping::Impossible,
+            buffered: Buffered::Released,
             proposed: None,
-            was_passed: false,
-            has_only_pages: false,
-
             records_writes: false,
-            may_be_mapped: false,
             unsent: None,
         };
         state.follow_committed();
@@ -511,7 +506,7 @@ impl State {
 
     /// Whether the uncommitted data must end at the file's size. A mapping never extends a file.
     pub(in crate::file) fn must_clip(&self) -> bool {
-        self.was_passed && self.has_only_pages
+        self.mapping == Mapping::Passed && self.buffered == Buffered::Pages
     }
 
     /// Whether such data exceeds the known size.

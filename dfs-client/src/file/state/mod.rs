@@ -12,6 +12,7 @@ mod errors;
 mod file;
 mod held;
 mod invalidation;
+mod mapping;
 mod pages;
 mod write_lease;
 
@@ -20,3 +21,4 @@ pub(super) use committed::Committed;
 pub(super) use content::Content;
 pub(crate) use file::File;
 pub(super) use file::State;
+pub(super) use mapping::{Buffered, Mapping};
