@@ -35,11 +35,11 @@ pub struct Settings {
 
     /// Folder with this mount's tls.crt, tls.key and ca.crt, or "none"; also `-o identity=DIR`
     /// [default: $CREDENTIALS_DIRECTORY, /var/lib/dfs/identity/client, then ~/.config/dfs]
-    #[arg(long, value_name = "DIR", value_parser = parse_path)]
+    #[arg(long, value_name = "DIR", value_parser = dfs_host::identity::parse)]
     pub identity: Option<PathBuf>,
 
-    /// Mount options as mount(8) passes them: ro, noatime, nodiratime, nosuid, nodev, noexec, sync
-    /// and their opposites, dirsync (no write-behind), nonempty (hide the directory's contents),
+    /// Mount options as mount(8) passes them: ro, noatime, nodiratime, nosuid, nodev, noexec, nosymfollow,
+    /// sync and their opposites, dirsync (no write-behind), nonempty (hide the directory's contents),
     /// owner_only or private (for this user only), plain_source (no `dfs@` in the mount table),
     /// snapdir=NAME or none (the hidden directory of snapshots), at=SNAPSHOT,
     /// notify (inotify events for the changes of other mounts), context=LABEL (for SELinux),

@@ -37,7 +37,7 @@ pub struct Settings {
 
     /// Folder with this minion's tls.crt, tls.key and ca.crt, or "none" [default:
     /// $CREDENTIALS_DIRECTORY, then /var/lib/dfs/identity/minion]
-    #[arg(long, value_name = "DIR", value_parser = parse_path)]
+    #[arg(long, value_name = "DIR", value_parser = dfs_host::identity::parse)]
     pub identity: Option<PathBuf>,
 
     /// Name of this machine; replicas of a block go to different machines [default: the host name]
@@ -130,8 +130,8 @@ impl Settings {
     pub(crate) fn check(&self) -> Result<(), String> {
         match self.background_rate {
             Some(rate) if rate < BACKGROUND_RATE_MIN => Err(format!(
-                "--background-rate {rate} is too low: re-replication would take too long; set \
-                 at least 8MiB"
+                "--background-rate of {rate} bytes per second is too low: re-replication would take \
+                 too long; set at least 8MiB, or 68Mbit/s"
             )),
             _ => Ok(()),
         }

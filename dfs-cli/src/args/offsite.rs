@@ -50,7 +50,7 @@ pub(crate) struct OffsiteSchedule {
     #[arg(long, conflicts_with = "exclude")]
     pub(crate) no_exclude: bool,
 
-    /// Upload at most this many bytes per second, like 2MiB; 0 ends the limit
+    /// Upload at most this many bytes per second, like 2MiB or 16Mbit/s; 0 ends the limit
     #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
     pub(crate) limit_upload: Option<u64>,
 
@@ -148,6 +148,9 @@ pub(crate) struct OffsiteRestore {
 }
 
 fn parse_rate(text: &str) -> Result<u64, String> {
+    if let Some(remedy) = settings::mistaken_for_bits(text) {
+        return Err(remedy);
+    }
     match settings::parse_rate(text).map_err(|error| error.to_string())? {
         1..16_384 => Err("the lowest limit is 16KiB; write it with a unit, like 2MiB".to_owned()),
         rate => Ok(rate),

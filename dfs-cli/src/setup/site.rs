@@ -180,7 +180,9 @@ impl Part {
         // The daemons run in the root directory.
         let path = |named: String| Path::new("/").join(named);
         let data: Vec<_> = settings.list("data").into_iter().map(path).collect();
-        let identity = settings.get("identity").filter(|named| named != "none");
+        let identity = settings
+            .get("identity")
+            .filter(|named| !dfs_host::identity::is_none(named));
         Ok(Part {
             daemon,
             identity: identity.map_or_else(|| paths::identity(role), path),

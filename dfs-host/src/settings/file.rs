@@ -3,8 +3,16 @@
 //! This module checks encoding and syntax. The program's clap struct defines keys and values.
 
 use super::error::{Origin, SettingsError};
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read},
+    path::Path,
+};
 use toml::{Spanned, Value};
+
+/// A longer file is a mistake, such as a device or a log.
+const BYTES_MAX: usize = 256 << 10;
 
 /// A key in the form of a flag (`log-format`), with its values and their origin.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,10 +32,20 @@ impl Setting {
     }
 }
 
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let file = File::open(path)?;
+    if file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > BYTES_MAX {
+        let why = format!("it has more than {} KiB", BYTES_MAX >> 10);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
+}
+
 /// Reads UTF-8, or UTF-16 with a byte order mark. Invalid bytes become replacement characters,
 /// which [`parse`] accepts in comments only.
 pub(super) fn read(path: &Path) -> Result<String, SettingsError> {
-    let bytes = std::fs::read(path).map_err(|source| SettingsError::Unreadable {
+    let bytes = read_bounded(path).map_err(|source| SettingsError::Unreadable {
         path: path.to_owned(),
         source,
     })?;
@@ -111,5 +129,14 @@ fn scalar(value: Value) -> Option<String> {
         Value::Boolean(truth) => Some(truth.to_string()),
         Value::Datetime(moment) => Some(moment.to_string()),
         Value::Array(_) | Value::Table(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_endless_file_is_refused() {
+        let error = super::read("/dev/zero".as_ref()).unwrap_err();
+        assert!(error.to_string().contains("more than 256 KiB"), "{error}");
     }
 }

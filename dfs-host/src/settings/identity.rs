@@ -1,12 +1,25 @@
 //! Resolves the `identity` setting, which all programs share, to a keyring.
 
-use super::paths;
+use super::{paths, values::parse_path};
 use dfs_proto::wire::Keyring;
 use dfs_trust::Role;
 use std::path::{Path, PathBuf};
 
 /// The setting's value for no identity.
 pub const NONE: &str = "none";
+
+/// Whether the setting's text means no identity.
+pub fn is_none(text: &str) -> bool {
+    text.trim().eq_ignore_ascii_case(NONE)
+}
+
+/// The setting's value parser: a folder, or [`NONE`].
+pub fn parse(text: &str) -> Result<PathBuf, String> {
+    match is_none(text) {
+        true => Ok(NONE.into()),
+        false => parse_path(text),
+    }
+}
 
 /// Returns the keyring of a program with this role. Its folder may still be missing or empty.
 ///

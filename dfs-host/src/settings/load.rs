@@ -129,6 +129,7 @@ fn fill<T: Parser>(
         }
         findings.extend(relative(&arg, &setting));
         findings.extend(minutes(&arg, &setting));
+        findings.extend(bits(&setting));
         origins.insert(setting.key, setting.origin);
         let values = setting.values.into_iter().map(leaked);
         command = command.mut_arg(arg.get_id(), |arg| {
@@ -259,6 +260,19 @@ fn remedy(arg: &Arg, error: &clap::Error) -> String {
     }
 }
 
+/// A warning for a rate that counts as bytes, but could mean bits.
+fn bits(setting: &Setting) -> Option<Finding> {
+    let rate = setting
+        .values
+        .last()
+        .filter(|_| setting.key.ends_with("rate"))?;
+    let problem = format!(
+        "{rate:?} counts as bytes; {}",
+        super::units::mistaken_for_bits(rate)?
+    );
+    Some(Finding::warning(&[&setting.key], problem))
+}
+
 /// A warning for a relative path in the file: its meaning changes with the working directory.
 fn relative(arg: &Arg, setting: &Setting) -> Option<Finding> {
     if arg.get_value_hint() != ValueHint::AnyPath || !matches!(setting.origin, Origin::File(..)) {
@@ -268,6 +282,14 @@ fn relative(arg: &Arg, setting: &Setting) -> Option<Finding> {
         .values
         .iter()
         .find(|path| Path::new(path).is_relative())?;
+    // The help of a setting names the keyword if it has one.
+    if super::identity::is_none(path)
+        && arg
+            .get_help()
+            .is_some_and(|help| help.to_string().contains("\"none\""))
+    {
+        return None;
+    }
     let absolute = std::path::absolute(path).ok()?;
     let problem = format!(
         "{path:?} depends on the working directory and now means {}; write an absolute path",

@@ -16,7 +16,8 @@ pub use file::read_text;
 pub use load::{Pinned, load, load_pinned, try_load, try_load_text, with_variables};
 pub use report::{Finding, Warnings};
 pub use units::{
-    UnitError, mistaken_for_months, parse_bytes, parse_duration, parse_rate, show_bytes,
+    UnitError, mistaken_for_bits, mistaken_for_months, parse_bytes, parse_duration, parse_rate,
+    show_bytes,
 };
 pub use values::{
     parse_address, parse_interval, parse_listen, parse_master, parse_name, parse_path,

@@ -76,9 +76,73 @@ pub fn parse_bytes(text: &str) -> Result<u64, UnitError> {
     )
 }
 
-/// Bytes per second: a size, with or without `/s`.
+/// The prefixes of rates in bits. As on links, they are decimal unless they have an `i`.
+const BITS: Units = &[
+    ("", 1),
+    ("k", 1_000),
+    ("m", 1_000_000),
+    ("g", 1_000_000_000),
+    ("t", 1_000_000_000_000),
+    ("ki", 1 << 10),
+    ("mi", 1 << 20),
+    ("gi", 1 << 30),
+    ("ti", 1 << 40),
+];
+
+/// Splits a rate into its number and its unit, and says whether `/s` or `ps` followed.
+fn split_rate(text: &str) -> (&str, &str, bool) {
+    let text = text.trim();
+    let amount = ["/s", "/S", "/sec", "ps"]
+        .iter()
+        .find_map(|end| text.strip_suffix(end));
+    let (amount, has_second) = (amount.unwrap_or(text).trim_end(), amount.is_some());
+    let (number, unit) = amount.split_at(amount.trim_end_matches(char::is_alphabetic).len());
+    (number, unit, has_second)
+}
+
+/// Bytes per second: a size, with or without `/s`, or bits as in `40Mb/s`, `40Mbit/s` and `40Mbps`.
 pub fn parse_rate(text: &str) -> Result<u64, UnitError> {
-    parse_bytes(text.trim().trim_end_matches("/s"))
+    let ((number, unit, has_second), names) = (
+        split_rate(text),
+        "KiB/s, MiB/s, GiB/s, MB/s, kbit/s, Mbit/s, Gbit/s",
+    );
+    let lower = unit.to_ascii_lowercase();
+    let short = unit
+        .strip_suffix('b')
+        .filter(|_| has_second && mistaken_for_bits(text).is_none());
+    let bits = lower
+        .strip_suffix("bit")
+        .or(lower.strip_suffix("bits"))
+        .or(short);
+    let rate = match bits {
+        Some(prefix) => parse(&format!("{number}{prefix}"), BITS, "40Mbit/s", names)
+            .map(|bits| bits.div_ceil(8)),
+        None => parse(&format!("{number}{unit}"), BYTES, "50MiB/s", names),
+    };
+    rate.map_err(|error| match error {
+        UnitError::NoNumber(_, example) => UnitError::NoNumber(text.to_owned(), example),
+        UnitError::TooLarge(_) => UnitError::TooLarge(text.to_owned()),
+        unit @ UnitError::Unit(..) => unit,
+    })
+}
+
+/// The remedy for a rate such as `40mb/s` or `40Mb`, which counts as bytes but could mean bits.
+pub fn mistaken_for_bits(text: &str) -> Option<String> {
+    let (number, unit, has_second) = split_rate(text);
+    let prefix = unit.strip_suffix('b')?;
+    let is_unclear = match has_second {
+        true => {
+            !text.trim().ends_with("ps")
+                && (["m", "g", "t"].contains(&prefix) || prefix.ends_with('i'))
+        }
+        false => ["K", "M", "G", "T"].contains(&prefix),
+    };
+    let (number, prefix) = (number.trim(), prefix.to_uppercase().replace('I', "i"));
+    is_unclear.then(|| {
+        format!(
+            "{unit} could mean bytes or bits; write {number}{prefix}B/s or {number}{prefix}bit/s"
+        )
+    })
 }
 
 /// A duration: `75s` or `75`, `250ms`, `1.5h`, `30 days`. A month has 30 days, and a year 365.
@@ -214,6 +278,34 @@ mod tests {
     fn a_rate_may_name_its_second() {
         assert_eq!(parse_rate("50MB/s"), parse_bytes("50MB"));
         assert!(parse_bytes("50MB/s").is_err());
+    }
+
+    #[test]
+    fn a_rate_in_bits_is_an_eighth() {
+        for text in "40Mb/s,40 Mb/s,0.04Gb/s,40000kb/s,40Mbit/s,40 MBit/s,40mbit,40Mbits/sec,40Mbps,40mbps,5MB/s,5MBps,5mb".split(',') {
+            assert_eq!((parse_rate(text), mistaken_for_bits(text)), (Ok(5_000_000), None), "{text}");
+        }
+        assert_eq!(parse_rate("8Mibit/s"), parse_rate("1MiB/s"));
+        // A rate of 0 ends a limit.
+        assert_eq!(parse_rate("1bit/s"), Ok(1));
+        for text in ["Mbps", "40MBPS", "40Mb/h", "40xbit/s", "4,5Mbit/s"] {
+            assert!(parse_rate(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_unclear_rate_stays_bytes_and_has_a_remedy() {
+        for (text, bytes) in [
+            ("40mb/s", "40MB/s"),
+            ("40Mb", "40MB/s"),
+            ("40Mib/s", "40MiB/s"),
+        ] {
+            assert_eq!(parse_rate(text), parse_rate(bytes));
+            assert!(
+                mistaken_for_bits(text).is_some_and(|why| why.contains(bytes)),
+                "{text}"
+            );
+        }
     }
 
     #[test]

@@ -21,6 +21,8 @@ fn values_are_trimmed_and_normalized() {
         ("minion", "data = '/a, /b c ,'", "data = ['/a', '/b c']"),
         ("minion", "Rack = ' R1 '", "rack = 'R1'"),
         ("minion", "socket = 'None'", "socket = 'none'"),
+        ("minion", "identity = 'None'", "identity = 'none'"),
+        ("fuse", "identity = 'none'", "identity = 'none'"),
         ("minion", "scrub_period = '1 H'", "scrub-period = '3600s'"),
         ("minion", "scrub-period = '2w'", "scrub-period = '1209600s'"),
         ("master", "socket = 'unix:/a'", "socket = '/a'"),
@@ -35,6 +37,7 @@ fn values_are_trimmed_and_normalized() {
         let output = check("", program, typed, 0);
         let line = format!("{}  # c.toml:1\n", read.replace('\'', "\""));
         assert!(output.contains(&line), "{typed}: {output}");
+        assert!(!output.contains("working directory"), "{typed}: {output}");
         check("", program, output, 0);
     }
 }
@@ -53,6 +56,8 @@ fn problems_name_file_line_key_and_remedy() {
         ("minion", "scrub-period = 0", 2, "at least 1s"),
         ("minion", "scrub-period = '1M'", 0, "1months"),
         ("minion", "background-rate = 64", 2, "at least 8MiB"),
+        ("minion", "background-rate = '40Mb/s'", 2, "68Mbit/s"),
+        ("minion", "background-rate = '40mb/s'", 0, "40Mbit/s"),
         ("master", "copies = 0", 2, "from 1 to 16"),
         ("master", "copies = 'two'", 2, "whole number"),
         ("master", "copys = 2", 2, "did you mean"),
