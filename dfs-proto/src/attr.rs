@@ -194,6 +194,34 @@ pub struct SetAttr {
     pub kill_privileges: bool,
 }
 
+/// The namespaces of extended attributes whose permissions the kernel checks, apart from the two ACLs.
+const XATTR_NAMESPACES: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
+
+/// The class of an extended attribute's name. Mounts up to 0.5.0 stored names of every class.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum XattrClass {
+    /// An ACL, or a name in a namespace whose permissions the kernel checks.
+    Valid,
+    /// Only the prefix of such a namespace, like `user.`.
+    Empty,
+    /// Any other name. The kernel leaves its permissions to the file system.
+    Unchecked,
+}
+
+impl XattrClass {
+    /// Classifies a name.
+    pub fn of(name: &[u8]) -> XattrClass {
+        match XATTR_NAMESPACES
+            .iter()
+            .find_map(|prefix| name.strip_prefix(*prefix))
+        {
+            Some([]) => XattrClass::Empty,
+            None if AclKind::of(name).is_none() => XattrClass::Unchecked,
+            _ => XattrClass::Valid,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

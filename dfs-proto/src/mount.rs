@@ -59,6 +59,9 @@ pub struct Lineage {
 /// The default name of the hidden directory that shows the snapshots.
 pub const SNAPDIR: &str = ".snapshot";
 
+/// A mount answers a read of this extended attribute with its name for [`SNAPDIR`], which may be empty.
+pub const SNAPDIR_XATTR: &str = "system.dfs.snapdir";
+
 /// Reading this extended attribute makes a mount keep the file until the kernel forgets it.
 pub const PIN_XATTR: &str = "trusted.dfs.pin";
 

@@ -425,7 +425,7 @@ impl Filesystem for Adapter {
         let _turn = self.turn(request);
         match AclKind::of(name.as_bytes()) {
             Some(kind) => self.get_acl(inode, kind, size, reply),
-            None => self.get_xattr(inode, name, size, reply),
+            None => self.get_xattr(request, inode, name, size, reply),
         }
     }
 

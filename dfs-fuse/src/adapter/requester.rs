@@ -61,6 +61,14 @@ impl Requester {
         self.uid == Some(0)
     }
 
+    /// Whether the caller is the owner or root. Capabilities do not count, because a user namespace grants them.
+    pub(super) fn owns(self, attr: &Attr, is_squashed: bool) -> bool {
+        match is_squashed {
+            true => attr.uid == User::NOBODY,
+            false => self.is_root() || self.uid == Some(attr.uid),
+        }
+    }
+
     /// Whether the caller has the `wanted` permissions. Must be called before the reply.
     pub(super) fn may(self, wanted: u16, attr: &Attr, acl: &[u8]) -> bool {
         let Some((uid, gid)) = self.uid.zip(self.gid) else {

@@ -1,13 +1,19 @@
 //! Extended attribute requests other than ACLs, and statfs.
+//!
+//! The kernel checks no permission for most names below `system.`. The mount therefore sets only valid names,
+//! and shows a stored [`XattrClass::Unchecked`] one only to its owner and root.
 
 use super::requester::Requester;
 use super::shared::{Adapter, STATFS_BLOCK_BYTES, asked, done};
 use super::squash::Need;
-use crate::metrics::Verb;
+use crate::answer::Refuse;
+use crate::metrics::{Request as Asked, Verb};
 use crate::top;
 use bytes::Bytes;
-use dfs_proto::attr::AclKind;
-use dfs_proto::{change::XattrMode, mount::PIN_XATTR};
+use dfs_client::Error;
+use dfs_proto::attr::{AclKind, XattrClass};
+use dfs_proto::mount::{PIN_XATTR, SNAPDIR_XATTR};
+use dfs_proto::{change::XattrMode, error::FsError};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyStatfs, ReplyXattr, Request};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
@@ -33,6 +39,12 @@ impl Adapter {
             libc::XATTR_REPLACE => XattrMode::Replace,
             _ => return reply.error(Errno::EINVAL),
         };
+        match XattrClass::of(name.as_bytes()) {
+            XattrClass::Valid => {}
+            // An off-site restore has a private mount, and restic skips a name only after EOPNOTSUPP.
+            XattrClass::Empty if !self.past.view.is_private => return reply.error(Errno::EINVAL),
+            XattrClass::Empty | XattrClass::Unchecked => return reply.error(Errno::EOPNOTSUPP),
+        }
         let asked = asked(Verb::Setxattr, inode);
         let name = Bytes::copy_from_slice(name.as_bytes());
         let value = Bytes::copy_from_slice(value);
@@ -52,6 +64,18 @@ impl Adapter {
         name: &OsStr,
         reply: ReplyEmpty,
     ) {
+        if XattrClass::of(name.as_bytes()) == XattrClass::Unchecked {
+            return self.use_unchecked(
+                request,
+                asked(Verb::Removexattr, inode),
+                name,
+                reply,
+                |reply, found| match found {
+                    Some(_) => reply.ok(),
+                    None => reply.error(Errno::EOPNOTSUPP),
+                },
+            );
+        }
         let (asked, caller) = (asked(Verb::Removexattr, inode), Requester::of(request));
         let name = Bytes::copy_from_slice(name.as_bytes());
         let (dfs, squash) = (self.dfs.clone(), self.squash());
@@ -65,12 +89,69 @@ impl Adapter {
         self.answers.later(asked, reply, work, done);
     }
 
+    /// Reads or removes a name whose permissions the kernel has not checked. `send` gets `None` unless the name
+    /// is stored and the caller may use it.
+    fn use_unchecked<R: Refuse>(
+        &self,
+        request: &Request,
+        asked: Asked,
+        name: &OsStr,
+        reply: R,
+        send: impl FnOnce(R, Option<Bytes>) + Send + 'static,
+    ) {
+        let name = Bytes::copy_from_slice(name.as_bytes());
+        let (dfs, root) = (self.dfs.clone(), self.root.clone());
+        let (caller, squash) = (Requester::of(request), self.squash());
+        let work = async move {
+            let attr = root.getattr(asked.inode).await?;
+            if attr.xattrs == attr.acls.count() || !caller.owns(&attr, squash.applies()) {
+                return Ok(None);
+            }
+            squash.check(asked.inode, Need::Xattr(&name)).await?;
+            let found = match asked.verb {
+                Verb::Removexattr => dfs
+                    .removexattr(asked.inode, name)
+                    .await
+                    .map(|()| Bytes::new()),
+                _ => root.getxattr(asked.inode, name).await,
+            };
+            match found {
+                Err(Error::Refused(FsError::NoAttribute)) => Ok(None),
+                found => found.map(Some),
+            }
+        };
+        self.answers.later(asked, reply, work, send);
+    }
+
     /// Replies with an attribute's value. A cached absence is answered inline.
-    pub(super) fn get_xattr(&self, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+    pub(super) fn get_xattr(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        name: &OsStr,
+        size: u32,
+        reply: ReplyXattr,
+    ) {
+        if name == SNAPDIR_XATTR {
+            let directory = self.past.view.directory.as_ref();
+            return sized(reply, directory.map_or(&[], |name| name.as_bytes()), size);
+        }
         if self.past.has(inode) {
             return self.get_past_xattr(inode, Some(name.as_bytes()), size, reply);
         }
         let asked = asked(Verb::Getxattr, inode);
+        if XattrClass::of(name.as_bytes()) == XattrClass::Unchecked {
+            return self.use_unchecked(
+                request,
+                asked,
+                name,
+                reply,
+                move |reply, found| match found {
+                    Some(value) => sized(reply, &value, size),
+                    None => reply.error(Errno::EOPNOTSUPP),
+                },
+            );
+        }
         if name == PIN_XATTR {
             let (dfs, references) = (self.dfs.clone(), self.replier.references.clone());
             let work = async move { dfs.pin(asked.inode).await };
@@ -131,7 +212,17 @@ impl Adapter {
             return sized(reply, &[], size);
         }
         let root = self.root.clone();
-        let work = async move { root.listxattr(asked.inode).await };
+        let (caller, is_squashed) = (Requester::of(request), self.squash().applies());
+        let work = async move {
+            let mut names = root.listxattr(asked.inode).await?;
+            let is_checked = |name: &Bytes| XattrClass::of(name) != XattrClass::Unchecked;
+            if !names.iter().all(is_checked)
+                && !caller.owns(&root.getattr(asked.inode).await?, is_squashed)
+            {
+                names.retain(is_checked);
+            }
+            Ok(names)
+        };
         let privileged = request.uid() == Some(0) && !self.dfs.squashes_root();
         self.answers.later(asked, reply, work, move |reply, names| {
             let visible = names

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dfs_client::{Error, absence};
 use dfs_host::report::snapshot_time;
 use dfs_proto::{
-    attr::{AclKind, Attr, FileKind},
+    attr::{AclKind, Attr, FileKind, XattrClass},
     error::FsError,
     id::InodeId,
     name::Name,
@@ -211,6 +211,12 @@ impl Past {
             name.and_then(AclKind::of),
             self.is_whole(),
         );
+        let visitor = Visitor::current();
+        let is_owner = crate::ids::user(visitor.uid) == attr.uid
+            || visitor.is_root() && !self.dfs.squashes_root();
+        if !is_owner && name.map(XattrClass::of) == Some(XattrClass::Unchecked) {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
         let is_absent = match (name, acl) {
             (_, Some(kind)) => !attr.acls.has(kind),
             (Some(name), None) => {
@@ -225,11 +231,7 @@ impl Past {
         if let Some(bytes) = inode.acl.get().filter(|_| acl == Some(AclKind::Access)) {
             return send(reply, bytes);
         }
-        let (dfs, visitor, name) = (
-            self.dfs.clone(),
-            Visitor::current(),
-            name.map(Bytes::copy_from_slice),
-        );
+        let (dfs, name) = (self.dfs.clone(), name.map(Bytes::copy_from_slice));
         let asked = asked(
             name.as_ref().map_or(Verb::Listxattr, |_| Verb::Getxattr),
             &inode,
@@ -248,8 +250,16 @@ impl Past {
                 inode.acl.get_or_init(|| bytes.clone());
             }
             let is_shown = |name: &&[u8]| {
-                (is_whole || name[..name.len() - 1] != *CAPABILITY)
-                    && (visitor.is_root() || !name.starts_with(TRUSTED))
+                let name = &name[..name.len() - 1];
+                match XattrClass::of(name) {
+                    XattrClass::Valid => {
+                        (is_whole || name != CAPABILITY)
+                            && (visitor.is_root() || !name.starts_with(TRUSTED))
+                    }
+                    // A restore could set this name on no file system, and would fail.
+                    XattrClass::Empty => false,
+                    XattrClass::Unchecked => is_owner,
+                }
             };
             Ok(match name {
                 Some(_) => bytes,

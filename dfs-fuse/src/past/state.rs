@@ -100,7 +100,7 @@ pub(super) type Lookup = (Visitor, u64, Name);
 pub(crate) struct Past {
     pub(super) dfs: Dfs,
     pub(super) answers: Answers,
-    pub(super) view: View,
+    pub(crate) view: View,
     pub(super) inodes: Inodes,
     pub(super) handles: Handles<Held>,
     /// Successful lookups, each until its time.

@@ -1,13 +1,19 @@
 //! Tests extended attributes: size limits, namespace permissions and the removal of file
 //! capabilities.
 
+use dfs_client::{Dfs, Settings};
+use dfs_host::clock::SystemClock;
+use dfs_proto::{change::XattrMode, id::InodeId};
 use dfs_tests::{cluster::Cluster, kernel, logs, shell};
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
     fs::{self, Permissions},
     io,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
+    path::Path,
+    sync::Arc,
+    time::Duration,
 };
 
 /// A uid that owns no files.
@@ -85,6 +91,84 @@ mod as_root {
             assert_eq!(errno(set("user.a")), Some(libc::EACCES));
             assert_eq!(errno(set("trusted.b")), Some(libc::EPERM));
             assert_eq!(errno(set("security.c")), Some(libc::EPERM));
+        });
+        cluster.end();
+    }
+
+    /// Stores names as a mount of 0.5.0 did.
+    fn store_unchecked(cluster: &Cluster, file: &Path, names: &[&'static str]) {
+        fs::File::open(file)
+            .and_then(|file| file.sync_all())
+            .expect("synced");
+        let inode = InodeId(file.metadata().expect("is there").ino());
+        let settings = Settings {
+            master: vec![cluster.address().to_owned()],
+            ..Settings::default()
+        };
+        tokio::runtime::Runtime::new()
+            .expect("starts")
+            .block_on(async {
+                let dfs = Dfs::connect(settings, Arc::new(SystemClock))
+                    .await
+                    .expect("connects");
+                for name in names {
+                    let set =
+                        dfs.setxattr(inode, (*name).into(), "old".into(), XattrMode::Any, false);
+                    set.await.expect("the library stores any name");
+                }
+                dfs.shutdown(Duration::from_secs(60)).await.expect("ends");
+            });
+    }
+
+    #[test]
+    fn unchecked_names_are_refused_and_stored_ones_belong_to_the_owner() {
+        const OWNER: u32 = 1000;
+        let cluster = Cluster::start();
+        let (top, stored) = (cluster.path(), ["colour", "system.nfs4_acl", "user."]);
+        shell::ok(&format!(
+            "chmod 755 {:?}; cd {top:?}; touch file; chmod 666 file",
+            cluster.folder()
+        ));
+        let (file, past) = (&top.join("file"), &top.join(".snapshot/old/file"));
+        chown(file, Some(OWNER), None).expect("root may");
+        store_unchecked(&cluster, file, &stored);
+        shell::ok(&cluster.dfs("snapshot create old"));
+        let names = |path| kernel::xattr_names(path).expect("listed");
+        for (name, refusal) in
+            stored
+                .into_iter()
+                .zip([libc::EOPNOTSUPP, libc::EOPNOTSUPP, libc::EINVAL])
+        {
+            assert_eq!(
+                errno(kernel::set_xattr(file, name, b"new")),
+                Some(refusal),
+                "{name}"
+            );
+        }
+        kernel::as_user(STRANGER, || {
+            assert_eq!(names(file), ["user."]);
+            assert!(names(past).is_empty());
+            for name in &stored[..2] {
+                let get = |path| errno(kernel::xattr(path, name.as_ref()));
+                let remove = errno(kernel::remove_xattr(file, name));
+                assert_eq!([get(file), get(past), remove], [Some(libc::EOPNOTSUPP); 3]);
+            }
+        });
+        let (dfs, master) = (dfs_tests::process::binary("dfs"), cluster.address());
+        shell::ok(&format!(
+            "cd {top:?}; cp -a file copy; {dfs:?} get -a file ../got; {dfs:?} put -a file put
+            {dfs:?} rm file; {dfs:?} undo /file --master {master}"
+        ));
+        kernel::as_user(OWNER, || {
+            assert_eq!(names(file), stored);
+            assert_eq!(names(past), stored[..2]);
+            for name in stored {
+                for path in [file, past] {
+                    assert_eq!(kernel::xattr(path, name.as_ref()).expect("is read"), b"old");
+                }
+                kernel::remove_xattr(file, name).expect("is removed");
+            }
+            assert!(names(file).is_empty());
         });
         cluster.end();
     }
