@@ -202,6 +202,7 @@ fn rename(
         parent: *new_parent,
         name: new_name,
     };
+    trash::before_rename(txn, now, session, (*parent, name), (*new_parent, new_name))?;
     let mut renamed = rename::rename(txn, now, from, to, *mode)?;
     if let RenameMode::Whiteout { caller, .. } = *mode {
         let whiteout = (session, granted_inode(grant)?, caller);

@@ -12,6 +12,9 @@ pub const NAME_BYTES_MAX: usize = 255;
 /// The longest target of a symbolic link, in bytes (PATH_MAX less the terminating NUL).
 pub const TARGET_BYTES_MAX: usize = 4095;
 
+/// Begins the temporary name of a file of `dfs put` or `dfs get`. Sixteen hexadecimal digits follow.
+pub const DRAFT_PREFIX: &str = ".dfs-draft-";
+
 /// The name of a directory entry: 1 to 255 bytes, without `/` and NUL, neither `.` nor `..`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Box<[u8]>);
@@ -47,16 +50,27 @@ impl Name {
         Name(b"dfs-conflicts"[..].into())
     }
 
+    /// Whether this is a temporary name of `dfs put` or `dfs get`. The trash receives the file that it replaces.
+    pub fn is_draft(&self) -> bool {
+        let digits = self.0.strip_prefix(DRAFT_PREFIX.as_bytes());
+        digits.is_some_and(|digits| digits.len() == 16 && digits.iter().all(u8::is_ascii_hexdigit))
+    }
+
     /// The bytes of the name.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
+/// Whether a terminal obeys a character: it is a control character, or reorders the text after it.
+pub fn is_unprintable(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match std::str::from_utf8(&self.0) {
-            Ok(text) if !text.chars().any(char::is_control) => f.write_str(text),
+            Ok(text) if !text.chars().any(is_unprintable) => f.write_str(text),
             _ => write!(f, "{}", self.0.escape_ascii()),
         }
     }

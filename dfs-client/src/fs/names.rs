@@ -83,6 +83,14 @@ impl Dfs {
         if let Some(answer) = self.try_lookup(parent, name) {
             return answer;
         }
+        // The next open of such a file would need a view too.
+        let named = self.try_named(parent, name);
+        if let Some(file) = named.and_then(|inode| self.table.awaiting_its_turn(inode))
+            && Box::pin(file.refresh()).await == Ok(true)
+            && let Some(answer) = self.try_lookup(parent, name)
+        {
+            return answer;
+        }
         let backlog = &self.core.master.backlog;
         let named = tokio::select! {
             biased;
@@ -301,21 +309,11 @@ impl Dfs {
         name: &Name,
         remover: Option<Remover>,
     ) -> Result<Attr, Error> {
-        // The trash needs the buffered writes of an open file. Their failure concerns only the writer.
         if remover
             .as_ref()
             .is_some_and(|one| one.kind != RemoverKind::Writer)
-            && let Some(file) = self
-                .last_named(parent, name)
-                .and_then(|inode| self.table.get(inode))
-            && !self.defer_flush(file.inode).await?
         {
-            tokio::select! {
-                biased;
-                () = file.until_starved(Duration::ZERO) => {}
-                () = self.core.master.backlog.until_stalled_with(file.inode) => {}
-                _ = file.flush() => {}
-            }
+            self.flush_for_trash(parent, name).await?;
         }
         let change = Change::removal(parent, name.clone(), false, remover);
         if let Some(database) = journals::database_of(name) {
@@ -328,6 +326,23 @@ impl Dfs {
             }
         }
         self.remove(parent, name, change).await
+    }
+
+    /// The trash needs the buffered writes of an open file. Their failure concerns only the writer.
+    async fn flush_for_trash(&self, parent: InodeId, name: &Name) -> Result<(), Error> {
+        if let Some(file) = self
+            .last_named(parent, name)
+            .and_then(|inode| self.table.get(inode))
+            && !self.defer_flush(file.inode).await?
+        {
+            tokio::select! {
+                biased;
+                () = file.until_starved(Duration::ZERO) => {}
+                () = self.core.master.backlog.until_stalled_with(file.inode) => {}
+                _ = file.flush() => {}
+            }
+        }
+        Ok(())
     }
 
     /// Removes an empty directory; returns its attributes afterwards.

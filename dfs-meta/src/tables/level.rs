@@ -34,8 +34,12 @@ impl Level {
     pub const WHOLE_CONFLICTS: Level = Level(12);
     /// A rename can open its file.
     pub const OPENING_RENAME: Level = Level(13);
+    /// Moved bytes stay for a backup, and a restored open block accepts its moved replicas.
+    pub const BACKUPS: Level = Level(14);
+    /// The trash receives a file that `dfs put` or `dfs get` replaces.
+    pub const TRASHING_RENAME: Level = Level(14);
     /// The level of this build.
-    pub const LATEST: Level = Level(13);
+    pub const LATEST: Level = Level(14);
 }
 
 row!(Level, "format level", (): () => Key::Counter(Counter::Level));

@@ -33,6 +33,9 @@ impl Dfs {
         self.check_own_name(parent, name).await?;
         self.flush_source((parent, name), (new_parent, new_name))
             .await?;
+        if name.is_draft() {
+            Box::pin(self.flush_for_trash(new_parent, new_name)).await?;
+        }
         let change = Change::Rename {
             parent,
             name: name.clone(),

@@ -244,9 +244,13 @@ impl Plan {
         let ends = tree::removals(read, (history, snapshot), directory, old)?;
         let remover = ends.first().and_then(Removal::remover);
         self.command = remover.map(|remover| (Cause::Command(remover.command), 0));
-        if let Some(remover) = remover.filter(|_| !self.is_copy())
-            && trash::lacks_at(read, remover, (directory, old))?
-        {
+        let is_lacking = match (remover, removed) {
+            _ if self.is_copy() => false,
+            (Some(remover), _) => trash::lacks_at(read, remover, (directory, old))?,
+            (None, Some(time)) => trash::lacks_since(read, time, (directory, old))?,
+            (None, None) => false,
+        };
+        if is_lacking {
             note(&mut self.notes.missing, || self.walk.path(false));
         }
         let mut home = present(read, top, None)?;

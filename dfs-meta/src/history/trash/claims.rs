@@ -8,6 +8,7 @@ use crate::{
     history::{take::take_whole, tree},
     tables::{
         damage::Damage,
+        level::{self, Level},
         past::Past,
         rows::{Claim, DirentRow, EpochTimesRow, HistoryRow, InodeRow, NumbersRow, TrashRow},
         txn::{Rows, Txn},
@@ -15,7 +16,7 @@ use crate::{
 };
 use dfs_proto::{
     change::{Remover, RemoverKind},
-    id::InodeId,
+    id::{InodeId, SessionId},
     name::Name,
     service::Retention,
     time::Timestamp,
@@ -25,6 +26,8 @@ use dfs_proto::{
 const NUMBER_MAX: u32 = 7 << 28;
 /// A claim ends with this many later listed snapshots at the earliest, so it lasts a whole interval.
 const LATER_MIN: usize = 2;
+/// The origin of all replacements, so that they do not use up the rate of a user's removals.
+const REPLACING: u16 = 0;
 
 /// The row.
 pub fn row(read: &impl Rows) -> Result<TrashRow, Damage> {
@@ -139,6 +142,16 @@ pub(in crate::history) fn lacks_at(
         .any(|one| one.is_of(remover) || is_later(one)))
 }
 
+/// Whether the rate has cost a name a file from the time of its replacement on.
+pub(in crate::history) fn lacks_since(
+    read: &impl Rows,
+    replaced: Timestamp,
+    (parent, name): (InodeId, &Name),
+) -> Result<bool, Damage> {
+    let is_later = |one: &Claim| one.entry == (parent, digest(name)) && one.began >= replaced;
+    Ok(row(read)?.refused.iter().any(is_later))
+}
+
 /// The directories in which the rate has cost a command a file.
 pub(in crate::history) fn lacks_in(read: &impl Rows, command: u64) -> Result<Vec<InodeId>, Damage> {
     let refused = row(read)?.refused.into_iter();
@@ -146,6 +159,32 @@ pub(in crate::history) fn lacks_in(read: &impl Rows, command: u64) -> Result<Vec
         .filter(|one| one.command == command)
         .map(|one| one.entry.0)
         .collect())
+}
+
+/// Claims a snapshot with an entry that a draft of `dfs put` or `dfs get` is about to replace. The draft's name
+/// is the only sign of these commands, because they may rename through a mount.
+pub fn before_rename(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    session: SessionId,
+    (parent, name): (InodeId, &Name),
+    replaced: (InodeId, &Name),
+) -> Result<(), Damage> {
+    if name.is_draft()
+        && level::has(txn, Level::TRASHING_RENAME)?
+        && let Some((_, draft)) = tree::present(txn, parent, name)?
+    {
+        let remover = Remover {
+            // The origin takes the place of the low bits, so the session's counter moves up.
+            command: Remover::with_origin(session.0.swap_bytes(), REPLACING),
+            began: now,
+            uid: draft.uid,
+            kind: RemoverKind::Tool,
+            program: String::new(),
+        };
+        before_removal(txn, now, replaced, &remover)?;
+    }
+    Ok(())
 }
 
 /// Claims a snapshot with an entry that is about to be removed, if its remover has rate left.

@@ -3,5 +3,5 @@
 mod claims;
 mod shares;
 
-pub use claims::{before_removal, row};
-pub(super) use claims::{lacks_at, lacks_in, refund, retained, set_open};
+pub use claims::{before_removal, before_rename, row};
+pub(super) use claims::{lacks_at, lacks_in, lacks_since, refund, retained, set_open};
