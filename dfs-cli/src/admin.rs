@@ -17,12 +17,11 @@ use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
     id::{InodeId, MinionId},
-    mount::SNAPDIR,
     service::{AdminClient, Condition, Fleet, GroupStatus, Hindrances, LastCopies, MachineStatus},
     service::{Occupancy, Status, User},
     service::{POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
     wire::{Address, Client, GROUP_REVISION, Keyring, OCCUPANCY_REVISION, Revised, within},
-    wire::{DISKS_REVISION, MACHINES_REVISION, SIZE_REVISION, TRASH_REVISION, UPKEEP_REVISION},
+    wire::{MACHINES_REVISION, SIZE_REVISION, TRASH_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
 use nix::{
@@ -73,7 +72,7 @@ pub(crate) fn if_offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Fai
 /// A connection to a master.
 pub(crate) struct Admin {
     pub(crate) client: AdminClient,
-    /// The protocol revision of the master, or of the relay.
+    /// The protocol revision of the master. A relay states none, and counts as 0 or 1: see [`Admin::try_since`].
     revision: u8,
     pub(crate) masters: Masters,
     /// Address of the connected master.
@@ -128,17 +127,14 @@ impl Admin {
         path: &Path,
     ) -> Result<(Admin, Place, Attr), Failure> {
         let (admin, place) = Admin::of_path(master, path).await?;
-        let mut names = place.path.split(|byte| *byte == b'/');
-        let is_past = names.any(|name| name == SNAPDIR.as_bytes());
-        match admin.find(&place, true).await {
-            Err(Failure::Refused {
-                what,
-                source: FsError::NotFound,
-            }) if is_past => Err(Failure::Declined(format!(
-                "{what}: this command covers only present files, and not {SNAPDIR}"
-            ))),
-            found => Ok((admin, place, found?)),
-        }
+        let attr = admin.find_present(&place, true).await?;
+        Ok((admin, place, attr))
+    }
+
+    /// Like [`Admin::find`] for a typed path, whose error says so if it leads into a snapshot.
+    pub(crate) async fn find_present(&self, place: &Place, follow: bool) -> Result<Attr, Failure> {
+        let found = self.find(place, follow).await;
+        found.map_err(|failure| paths::explain_past(place, failure))
     }
 
     /// Connects so that `place` has the meaning that it has on its mount. A mount of another
@@ -230,8 +226,13 @@ impl Admin {
             Err(Failure::Untrusted(_)) if self.relayed.is_some() => return Ok(None),
             listed => listed?,
         };
-        if self.revision >= SIZE_REVISION && group.masters.len() > 1 {
-            for (member, why) in ask!(self, "the masters", masters_behind()).await? {
+        if group.masters.len() > 1 {
+            let call = async |link: AdminClient| link.masters_behind(within(PAGE_TIMEOUT)).await;
+            for (member, why) in self
+                .try_since(SIZE_REVISION, call)
+                .await?
+                .unwrap_or_default()
+            {
                 if let Some(one) = group.masters.iter_mut().find(|one| one.member == member) {
                     one.behind = Some(why);
                 }
@@ -240,9 +241,16 @@ impl Admin {
         Ok(Some(group))
     }
 
-    /// Whether the leader has the calls of revision 11.
-    pub(crate) fn has_disk_notes(&self) -> bool {
-        self.revision >= DISKS_REVISION
+    /// Makes a call about the status, if the leader has its `revision` and any relay offers it.
+    pub(crate) async fn try_since<T>(
+        &self,
+        revision: u8,
+        call: impl AsyncFnOnce(AdminClient) -> Result<Result<T, FsError>, RpcError>,
+    ) -> Result<Option<T>, Failure> {
+        if self.relayed.is_none() && self.revision < revision {
+            return Ok(None);
+        }
+        if_offered(self.call("status", call(self.own_link().await)).await)
     }
 
     /// Rejects the calls of revision 4 for an earlier master, which would close the link.
@@ -262,7 +270,7 @@ impl Admin {
     }
 
     /// A relay of an earlier build closes the link on a later call, so such a call gets its own.
-    async fn own_link(&self) -> AdminClient {
+    pub(crate) async fn own_link(&self) -> AdminClient {
         let point = self.relayed.as_ref().and(self.masters.mount.as_deref());
         let own = OptionFuture::from(point.map(relay)).await.flatten();
         own.map_or_else(|| self.client.clone(), |own| own.client)
@@ -317,22 +325,14 @@ impl Admin {
     pub(crate) async fn offsite_progress(
         &self,
     ) -> Result<Option<dfs_proto::service::OffsiteProgress>, Failure> {
-        if self.relayed.is_none() && self.revision < TRASH_REVISION {
-            return Ok(None);
-        }
-        let client = self.own_link().await;
-        let asked = self.call("status", client.offsite_progress(within(PAGE_TIMEOUT)));
-        Ok(if_offered(asked.await)?.flatten())
+        let call = async |link: AdminClient| link.offsite_progress(within(PAGE_TIMEOUT)).await;
+        Ok(self.try_since(TRASH_REVISION, call).await?.flatten())
     }
 
     /// The size of the files and the full quotas, if the leader and any relay offer them.
     pub(crate) async fn occupancy(&self) -> Result<Option<Occupancy>, Failure> {
-        if self.relayed.is_none() && self.revision < OCCUPANCY_REVISION {
-            return Ok(None);
-        }
-        let client = self.own_link().await;
-        let asked = self.call("status", client.occupancy(within(3 * PAGE_TIMEOUT)));
-        if_offered(asked.await)
+        let call = async |link: AdminClient| link.occupancy(within(3 * PAGE_TIMEOUT)).await;
+        self.try_since(OCCUPANCY_REVISION, call).await
     }
 
     /// Rejects the calls about the past for an earlier master or relay.

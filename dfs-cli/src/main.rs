@@ -139,6 +139,7 @@ async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(
         Command::Ls(args) => files::ls::run(args, out).await,
         Command::Put(args) => transfer::put(args).await,
         Command::Get(args) => transfer::get(args).await,
+        Command::Cat(args) => transfer::cat(args).await,
         Command::Rm(args) => transfer::rm(args).await,
         Command::Du(args) => files::du::run(args, out).await,
         Command::Stat(args) => files::stat::run(args, out).await,

@@ -7,8 +7,12 @@ use crate::{
     mounts::{self, Mount, clusters},
     network::MASTER_PORT,
 };
-use dfs_proto::{mount::with_ports, wire::Address};
+use dfs_proto::{
+    mount::{SNAPDIR, with_ports},
+    wire::Address,
+};
 use std::{
+    ffi::OsString,
     os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Path, PathBuf},
 };
@@ -42,6 +46,18 @@ pub(crate) struct Place {
 }
 
 impl Place {
+    /// The directory of snapshots, if the path names it. The mount must have answered before.
+    pub(crate) fn snapdir(&self) -> Option<OsString> {
+        let snapdir = self
+            .mounted
+            .as_deref()
+            .map_or(SNAPDIR.into(), mounts::snapdir);
+        let mut names = self.path.split(|byte| *byte == b'/');
+        names
+            .any(|name| name == snapdir.as_bytes())
+            .then_some(snapdir)
+    }
+
     /// The mount through which the path was resolved.
     pub(crate) fn mount(&self) -> Option<Mount> {
         dfs_host::procfs::mounts::at(self.mounted.as_ref()?).ok()?

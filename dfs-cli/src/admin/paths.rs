@@ -46,6 +46,22 @@ pub(super) async fn compare_top(
     }
 }
 
+/// Explains a name that is missing because the master resolves only present paths.
+pub(super) fn explain_past(place: &Place, failure: Failure) -> Failure {
+    match &failure {
+        Failure::Refused {
+            what,
+            source: FsError::NotFound,
+        } if let Some(snapdir) = place.snapdir() => {
+            let snapdir = snapdir.display();
+            Failure::Declined(format!(
+                "{what}: this command covers only present files, and not {snapdir}"
+            ))
+        }
+        _ => failure,
+    }
+}
+
 /// Replaces the link named by the first `end` bytes of the path with its target.
 pub(super) fn joined(place: &Place, end: usize, target: &[u8]) -> Result<Vec<u8>, Failure> {
     let (link, rest) = place.path.split_at(end);

@@ -52,7 +52,11 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "dfs put -rT build /cache",
         "Create or update /cache as a copy of the tree.",
     ),
-    ("dfs get /projects/notes.txt", "Print a file."),
+    (
+        "sudo dfs put -a /home/ann /homes",
+        "Copy a tree with its owners, hard links and ACLs.",
+    ),
+    ("dfs cat /projects/notes.txt", "Print a file."),
     (
         "dfs get -r /cache .",
         "Copy a tree into the current directory.",

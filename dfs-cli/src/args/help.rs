@@ -20,7 +20,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
             "kubernetes",
         ],
     ),
-    ("Work without a mount", &["put", "get", "rm"]),
+    ("Work without a mount", &["put", "get", "cat", "rm"]),
     (
         "Inspect",
         &["status", "events", "top", "why", "ls", "stat", "locate"],

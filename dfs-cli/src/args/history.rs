@@ -121,9 +121,9 @@ pub(crate) struct Diff {
     #[arg(short = '0', long, conflicts_with = "json")]
     pub(crate) null: bool,
 
-    /// The mount's option `snapdir`
-    #[arg(long, value_name = "NAME", default_value = dfs_proto::mount::SNAPDIR)]
-    pub(crate) snapdir: OsString,
+    /// The option `snapdir` of a mount that runs 0.5.0 or earlier
+    #[arg(long, value_name = "NAME")]
+    pub(crate) snapdir: Option<OsString>,
 }
 
 #[derive(Debug, Args)]

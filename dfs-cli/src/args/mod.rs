@@ -44,7 +44,7 @@ pub(crate) use offsite::{
     Offsite, OffsiteInit, OffsiteJoin, OffsiteRestore, OffsiteRun, OffsiteSchedule,
 };
 pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
-pub(crate) use transfer::{CopyOptions, Get, Put, RemoveOptions, Rm};
+pub(crate) use transfer::{Cat, CopyOptions, Get, Put, RemoveOptions, Rm};
 pub(crate) use trust::{
     Guest, Identity, IdentityAdd, IdentityConfirm, IdentitySet, Init, Invite, Join, Listing,
     Machine, Revoke, Rights,
@@ -135,10 +135,12 @@ pub(crate) enum Command {
     ///
     /// Each file appears whole or not at all. After exit code 0, all of them are durable.
     Put(Put),
-    /// Copy files out of the file system, or print one, without a mount
+    /// Copy files out of the file system, without a mount
     ///
     /// Each file appears whole or not at all.
     Get(Get),
+    /// Print files, without a mount
+    Cat(Cat),
     /// Remove files without a mount; `dfs undo` brings them back
     Rm(Rm),
     /// Show the attributes of a file or directory

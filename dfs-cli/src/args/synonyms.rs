@@ -33,7 +33,7 @@ const SYNONYMS: &[(&str, &str, &str)] = &[
     ("", "snap snapshots commit tag", "`dfs snapshot` lists the snapshots, and `dfs snapshot create` takes one"),
     ("", "cp copy makesnapshot", "`dfs put` and `dfs get` copy files in and out, and `dfs clone` copies a tree without its data"),
     ("", "upload push import copyfromlocal", "`dfs put` copies local files into the file system"),
-    ("", "download pull fetch cat copytolocal", "`dfs get` copies files out of the file system, or prints one"),
+    ("", "download pull fetch copytolocal", "`dfs get` copies files out of the file system, and `dfs cat` prints them"),
     ("", "remove delete destroy rmdir unlink", "`dfs rm` removes files, and `dfs machine retire` a machine"),
     ("", "gc prune purge", "`dfs snapshot space` lists old contents, and `dfs forget` deletes them for good"),
     ("", "quotas getquota setquota repquota", "`dfs quota` lists the quotas, and `dfs quota set` sets one"),

@@ -1,14 +1,18 @@
-//! Arguments of `dfs put`, `dfs get` and `dfs rm`.
+//! Arguments of `dfs put`, `dfs get`, `dfs cat` and `dfs rm`.
 
 use super::master::Master;
 use clap::Args;
 use std::path::PathBuf;
 
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct CopyOptions {
     /// Copy trees, with their modes, times and symbolic links
-    #[arg(short, long, short_aliases = ['R', 'a'], overrides_with = "recursive")]
+    #[arg(short, long, short_alias = 'R', overrides_with = "recursive")]
     pub(crate) recursive: bool,
+
+    /// Like -r, and keep owners, hard links, special files and extended attributes, as `cp -a` does
+    #[arg(short, long, overrides_with = "archive")]
+    pub(crate) archive: bool,
 
     /// Keep the mode and times of a single file too
     #[arg(short, long)]
@@ -17,6 +21,12 @@ pub(crate) struct CopyOptions {
     /// Copy to TARGET itself, even if it is a directory
     #[arg(short = 'T', long)]
     pub(crate) no_target_directory: bool,
+}
+
+impl CopyOptions {
+    pub(crate) fn copies_trees(self) -> bool {
+        self.recursive || self.archive
+    }
 }
 
 #[derive(Debug, Args)]
@@ -45,6 +55,16 @@ pub(crate) struct Get {
 
     /// Paths below a mount or absolute in the file system, and then the local TARGET: the copy, its
     /// directory, or - for standard output. One path alone is printed
+    #[arg(required = true)]
+    pub(crate) path: Vec<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Cat {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// Files below a mount, or absolute in the file system
     #[arg(required = true)]
     pub(crate) path: Vec<PathBuf>,
 }

@@ -26,7 +26,7 @@ use std::{
 pub(crate) async fn run(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, place) = Admin::of_path(&args.named.master, &args.named.path).await?;
     let status = admin.status_again().await?;
-    let attr = admin.find(&place, true).await?;
+    let attr = admin.find_present(&place, true).await?;
     let path = printable(&place.path);
     if args.json {
         return print(

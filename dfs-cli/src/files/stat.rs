@@ -15,7 +15,7 @@ use std::io::Write;
 /// Runs `dfs stat`.
 pub(crate) async fn run(args: &args::Shown, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, place) = Admin::of_path(&args.named.master, &args.named.path).await?;
-    let attr = admin.find(&place, false).await?;
+    let attr = admin.find_present(&place, false).await?;
     let (mut target, mut is_inline) = (None, None);
     match attr.kind {
         FileKind::Symlink => target = Some(ask!(admin, "the link", target(attr.inode)).await?),

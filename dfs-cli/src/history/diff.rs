@@ -73,7 +73,10 @@ impl Subject {
         Ok(Subject {
             point: mount.point.clone(),
             path,
-            snapdir: args.snapdir.clone(),
+            snapdir: args
+                .snapdir
+                .clone()
+                .unwrap_or_else(|| in_time(|| mounts::snapdir(&mount.point))),
         })
     }
 

@@ -10,7 +10,6 @@ use crate::{
 use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
-    mount::SNAPDIR,
     name::Name,
     service::{Asker, Subject},
     time::Timestamp,
@@ -114,13 +113,15 @@ impl Target {
                 None => below.insert(0, name),
             }
         }
-        if entry
-            .iter()
-            .flat_map(|entry| &entry.name)
-            .any(|name| name.as_bytes() == SNAPDIR.as_bytes())
-            && !below.is_empty()
+        if !below.is_empty()
+            && let Some(snapdir) = place.snapdir()
+            && entry
+                .iter()
+                .flat_map(|entry| &entry.name)
+                .any(|name| name.as_bytes() == snapdir.as_bytes())
         {
-            let why = format!("name the path without {SNAPDIR}, and choose a snapshot with --at");
+            let snapdir = snapdir.display();
+            let why = format!("name the path without {snapdir}, and choose a snapshot with --at");
             return Err(Failure::NotUndone { path: shown, why });
         }
         let names = inside

@@ -1,6 +1,6 @@
 //! Maps paths to dfs mounts.
 //!
-//! No function here accesses a dfs mount, so a dead mount cannot block it.
+//! Only [`snapdir`] accesses a dfs mount, so a dead mount blocks no other function here.
 
 mod ask;
 pub(crate) mod clusters;
@@ -17,9 +17,13 @@ pub(crate) use {
 };
 
 use crate::failure::{Failure, machine};
+use dfs_proto::{
+    mount::{SNAPDIR, SNAPDIR_XATTR},
+    name::NAME_BYTES_MAX,
+};
 use std::{
     ffi::OsString,
-    os::unix::ffi::OsStrExt,
+    os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Component, Path, PathBuf},
 };
 
@@ -29,6 +33,15 @@ const LINKS_MAX: u32 = 40;
 /// All mounts, for a decision that an unreadable table would falsify.
 pub(crate) fn table() -> Result<Vec<Mount>, Failure> {
     all().map_err(machine("read the table of mounts"))
+}
+
+/// A mount's name for the directory of snapshots. The mount answers without the master, and up to 0.5.0 not at all.
+pub(crate) fn snapdir(point: &Path) -> OsString {
+    let mut name = [0; NAME_BYTES_MAX];
+    match rustix::fs::getxattr(point, SNAPDIR_XATTR, &mut name[..]) {
+        Ok(len @ 1..) => OsString::from_vec(name[..len].to_vec()),
+        _ => SNAPDIR.into(),
+    }
 }
 
 /// Returns the mount that contains an absolute, link-free path: the deepest, then the newest.

@@ -2,21 +2,22 @@
 
 use super::{
     session::Session,
-    tree::{Directory, Draft, Source, Stat, Update, draft_name, is_draft, unless},
+    tree::{Directory, Draft, Inode, Source, Stat, Update, draft_name, unless},
 };
 use bytes::Bytes;
 use dfs_client::{OpenFile, OpenHow, Seek};
 use dfs_proto::{
     attr::{AclKind, Attr, FileKind, SetAttr, SetTime},
     change::{Make, RenameMode, XattrMode},
+    error::FsError,
     id::InodeId,
     mount::SNAPDIR,
     name::Name,
     service::User,
-    time::Timestamp,
 };
 use nix::errno::Errno;
 use std::{
+    any::Any,
     io::{Error, ErrorKind, Result},
     ops::Range,
     sync::Arc,
@@ -25,22 +26,38 @@ use std::{
 /// The bit of a directory's mode that reserves each entry for its owner.
 const STICKY: u16 = 0o1000;
 
-/// A directory of a cluster.
+/// An inode of a cluster.
 pub(super) struct Remote {
     session: Arc<Session>,
     inode: InodeId,
+    /// An open file knows its attributes without the master.
+    file: Option<Arc<OpenFile>>,
 }
 
 impl Remote {
     pub(super) fn root(session: Arc<Session>) -> Arc<dyn Directory> {
-        let inode = InodeId::ROOT;
-        Arc::new(Remote { session, inode })
+        let (inode, file) = (InodeId::ROOT, None);
+        Arc::new(Remote {
+            session,
+            inode,
+            file,
+        })
+    }
+
+    fn other(&self, inode: InodeId, file: Option<&Arc<OpenFile>>) -> Remote {
+        let (session, file) = (self.session.clone(), file.cloned());
+        Remote {
+            session,
+            inode,
+            file,
+        }
     }
 
     fn attr(&self) -> Result<Attr> {
         let at = &self.session;
-        at.dfs
-            .try_getattr(self.inode)
+        let known = self.file.as_ref().map(|file| file.attr());
+        known
+            .or_else(|| at.dfs.try_getattr(self.inode))
             .map_or_else(|| at.wait(at.dfs.getattr(self.inode)), Ok)
     }
 
@@ -96,22 +113,35 @@ impl Remote {
         Ok(())
     }
 
-    fn make(&self, name: &Name, what: Make, mode: u16) -> Result<Attr> {
-        self.check_change(name)?;
-        let at = &self.session;
-        at.wait(at.dfs.make(self.inode, name, what, mode, at.caller))
+    fn stat_of(&self, attr: &Attr) -> Stat {
+        Stat {
+            // Each cluster has one session.
+            device: self.session.remover.command,
+            inode: attr.inode.0,
+            links: attr.links.into(),
+            rdev: attr.rdev,
+            kind: attr.kind,
+            mode: attr.mode,
+            uid: attr.uid,
+            gid: attr.gid,
+            size: attr.size,
+            stored: attr.stored,
+            times: [attr.atime, attr.mtime],
+        }
+    }
+}
+
+fn permitted(may: bool) -> Result<()> {
+    may.then_some(()).ok_or(Errno::EPERM.into())
+}
+
+impl Inode for Remote {
+    fn stat(&self) -> Result<Stat> {
+        Ok(self.stat_of(&self.attr()?))
     }
 
-    fn apply(&self, attr: &Attr, update: &Update) -> Result<()> {
-        let (at, inode) = (&self.session, attr.inode);
-        let name = Bytes::from_static(AclKind::Access.name());
-        match update.acl.clone() {
-            Some(list) if !list.is_empty() => {
-                at.wait(at.dfs.setxattr(inode, name, list, XattrMode::Any, false))?;
-            }
-            Some(_) if attr.acls.access => at.wait(at.dfs.removexattr(inode, name))?,
-            _ => {}
-        }
+    fn update(&self, update: &Update) -> Result<Stat> {
+        let (at, attr) = (&self.session, self.attr()?);
         let set = SetAttr {
             size: update.size,
             uid: update.uid,
@@ -121,22 +151,60 @@ impl Remote {
             mtime: update.times.map(|[_, mtime]| SetTime::At(mtime)),
             kill_privileges: false,
         };
-        if set != SetAttr::default() {
-            at.wait(at.dfs.setattr(inode, set))?;
+        if set == SetAttr::default() {
+            return Ok(self.stat_of(&attr));
         }
-        Ok(())
+        let keeps_owner = set.uid.is_none() && set.gid.is_none_or(|gid| at.user.is_in(gid));
+        permitted(at.user.uid == 0 || self.is_owner(&attr) && keeps_owner)?;
+        Ok(self.stat_of(&at.wait(at.dfs.setattr(self.inode, set))?))
+    }
+
+    fn xattr_names(&self) -> Result<Vec<Bytes>> {
+        let at = &self.session;
+        let mut names = match self.attr()?.xattrs {
+            0 => Vec::new(),
+            _ => at.wait(at.dfs.listxattr(self.inode))?,
+        };
+        names.retain(|name| at.user.uid == 0 || !name.starts_with(b"trusted."));
+        Ok(names)
+    }
+
+    fn xattr(&self, name: &[u8]) -> Result<Option<Bytes>> {
+        let (at, attr) = (&self.session, self.attr()?);
+        match AclKind::of(name) {
+            Some(kind) if !attr.acls.has(kind) => return Ok(None),
+            None if name.starts_with(b"user.") => self.require(User::READ, &attr)?,
+            _ => {}
+        }
+        at.wait(async {
+            match at
+                .dfs
+                .getxattr(self.inode, Bytes::copy_from_slice(name))
+                .await
+            {
+                Err(dfs_client::Error::Refused(FsError::NoAttribute)) => Ok(None),
+                value => value.map(Some),
+            }
+        })
+    }
+
+    fn set_xattr(&self, name: &[u8], value: Option<&Bytes>) -> Result<()> {
+        let (at, attr, acl) = (&self.session, self.attr()?, AclKind::of(name));
+        let is_for_owners = acl.is_some() || name.starts_with(b"user.");
+        permitted(at.user.uid == 0 || self.is_owner(&attr) && is_for_owners)?;
+        let name = Bytes::copy_from_slice(name);
+        match value.cloned() {
+            Some(value) => at.wait(
+                at.dfs
+                    .setxattr(self.inode, name, value, XattrMode::Any, false),
+            ),
+            None if acl.is_some_and(|kind| !attr.acls.has(kind)) => Ok(()),
+            None => at.wait(at.dfs.removexattr(self.inode, name)),
+        }
     }
 }
 
 impl Directory for Remote {
-    fn stat(&self) -> Result<Stat> {
-        Ok(stat_of(&self.attr()?))
-    }
-
-    fn update(&self, update: &Update) -> Result<()> {
-        self.apply(&self.attr()?, update)
-    }
-
     fn list(&self) -> Result<Vec<(Name, FileKind)>> {
         self.require(User::READ, &self.attr()?)?;
         let (at, mut entries, mut after) = (&self.session, Vec::new(), Some(0));
@@ -157,11 +225,11 @@ impl Directory for Remote {
     }
 
     fn find(&self, name: &Name) -> Result<Stat> {
-        Ok(stat_of(&self.lookup(name)?))
+        Ok(self.stat_of(&self.lookup(name)?))
     }
 
-    fn acl(&self, name: &Name) -> Result<Bytes> {
-        self.acl_of(&self.lookup(name)?)
+    fn inode(&self, name: &Name) -> Result<Box<dyn Inode>> {
+        Ok(Box::new(self.other(self.lookup(name)?.inode, None)))
     }
 
     fn check_writable(&self, name: &Name) -> Result<()> {
@@ -172,9 +240,9 @@ impl Directory for Remote {
     }
 
     fn enter(&self, name: &Name) -> Result<Arc<dyn Directory>> {
-        let (session, Attr { inode, kind, .. }) = (self.session.clone(), self.lookup(name)?);
+        let Attr { inode, kind, .. } = self.lookup(name)?;
         match kind {
-            FileKind::Directory => Ok(Arc::new(Remote { session, inode })),
+            FileKind::Directory => Ok(Arc::new(self.other(inode, None))),
             _ => Err(Errno::ENOTDIR.into()),
         }
     }
@@ -203,8 +271,8 @@ impl Directory for Remote {
         self.require(User::READ, &opened.attr)?;
         at.dfs.accessed(opened.attr.inode);
         Ok(Box::new(Input {
-            session: at.clone(),
-            stat: stat_of(&opened.attr),
+            inode: self.other(opened.attr.inode, Some(&opened.file)),
+            stat: self.stat_of(&opened.attr),
             file: opened.file,
         }))
     }
@@ -214,22 +282,26 @@ impl Directory for Remote {
             .wait(self.session.dfs.readlink(self.lookup(name)?.inode))
     }
 
-    fn make_directory(&self, name: &Name, mode: u16) -> Result<()> {
-        self.make(name, Make::Directory, mode).map(drop)
+    fn make(&self, name: &Name, what: &Make, mode: u16) -> Result<()> {
+        self.check_change(name)?;
+        let at = &self.session;
+        permitted(at.user.uid == 0 || !matches!(what, Make::CharDevice(_) | Make::BlockDevice(_)))?;
+        at.wait(at.dfs.make(self.inode, name, what.clone(), mode, at.caller))
+            .map(drop)
     }
 
-    fn make_link(&self, name: &Name, target: &Bytes, times: [Timestamp; 2]) -> Result<()> {
-        let (link, times) = (
-            self.make(name, Make::Symlink(target.clone()), 0o777)?,
-            Some(times),
-        );
-        self.apply(
-            &link,
-            &Update {
-                times,
-                ..Update::default()
-            },
+    fn link(&self, inode: &dyn Inode, name: &Name) -> Result<()> {
+        self.check_change(name)?;
+        let (at, file) = (&self.session, (inode as &dyn Any).downcast_ref::<Remote>());
+        at.wait(
+            at.dfs
+                .link(file.ok_or(Errno::EXDEV)?.inode, self.inode, name),
         )
+        .map(drop)
+    }
+
+    fn sync(&self) -> Result<()> {
+        Ok(())
     }
 
     fn draft(&self, mode: u16, is_brief: bool) -> Result<Box<dyn Draft + '_>> {
@@ -240,7 +312,13 @@ impl Directory for Remote {
             Some(name) => at.wait(at.dfs.create(self.inode, name, mode, at.caller))?,
             None => at.wait(at.dfs.create_unnamed(self.inode, mode, at.caller))?,
         };
-        Ok(Box::new(Output { parent, file, name }))
+        let inode = self.other(file.inode(), Some(&file));
+        Ok(Box::new(Output {
+            parent,
+            inode,
+            file,
+            name,
+        }))
     }
 
     fn rename(&self, from: &Name, to: &Name) -> Result<()> {
@@ -255,7 +333,7 @@ impl Directory for Remote {
     fn remove(&self, name: &Name, kind: FileKind) -> Result<()> {
         self.check_change(name)?;
         let at = &self.session;
-        let remover = (!is_draft(name)).then(|| at.remover.clone());
+        let remover = (!name.is_draft()).then(|| at.remover.clone());
         match kind {
             FileKind::Directory => at.wait(at.dfs.rmdir_by(self.inode, name, remover)),
             _ => at.wait(at.dfs.unlink_by(self.inode, name, remover)),
@@ -265,7 +343,7 @@ impl Directory for Remote {
 }
 
 struct Input {
-    session: Arc<Session>,
+    inode: Remote,
     file: Arc<OpenFile>,
     stat: Stat,
 }
@@ -275,12 +353,16 @@ impl Source for Input {
         self.stat
     }
 
+    fn inode(&self) -> &dyn Inode {
+        &self.inode
+    }
+
     fn size(&self) -> Result<u64> {
         Ok(self.file.attr().size)
     }
 
     fn data_from(&mut self, offset: u64) -> Result<Option<Range<u64>>> {
-        let seek = |offset, what| self.session.wait(self.file.seek(offset, what));
+        let seek = |offset, what| self.inode.session.wait(self.file.seek(offset, what));
         let Some(start) = seek(offset, Seek::Data)? else {
             return Ok(None);
         };
@@ -288,20 +370,21 @@ impl Source for Input {
     }
 
     fn read(&mut self, offset: u64, len: u32) -> Result<Bytes> {
-        self.session.wait(self.file.read(offset, len))
+        self.inode.session.wait(self.file.read(offset, len))
     }
 }
 
 struct Output<'a> {
     parent: &'a Remote,
+    inode: Remote,
     file: Arc<OpenFile>,
     /// The temporary name, if the file has one.
     name: Option<Name>,
 }
 
 impl Draft for Output<'_> {
-    fn stat(&self) -> Result<Stat> {
-        Ok(stat_of(&self.file.attr()))
+    fn inode(&self) -> &dyn Inode {
+        &self.inode
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<()> {
@@ -312,19 +395,18 @@ impl Draft for Output<'_> {
     }
 
     /// A brief draft is synced with all others at the end, or by the rename that replaces a file (D3).
-    fn complete(&self, update: &Update, _: bool) -> Result<()> {
+    fn complete(&self, settle: &dyn Fn() -> Result<()>, _: bool) -> Result<()> {
         match self.name {
             Some(_) => self.parent.session.wait(self.file.flush())?,
             None => self.parent.session.wait(self.file.fsync())?,
         }
-        self.parent.apply(&self.file.attr(), update)
+        settle()
     }
 
     fn publish(&mut self, name: &Name) -> Result<()> {
-        let (parent, at) = (self.parent, &self.parent.session);
+        let parent = self.parent;
         if self.name.is_none() {
-            parent.check_change(name)?;
-            let link = |name: &Name| at.wait(at.dfs.link(self.file.inode(), parent.inode, name));
+            let link = |name: &Name| parent.link(&self.inode, name);
             if unless(ErrorKind::AlreadyExists, link(name))?.is_none() {
                 link(self.name.insert(draft_name()))?;
             }
@@ -343,18 +425,5 @@ impl Drop for Output<'_> {
             // The copy has failed already.
             let _ = self.parent.remove(name, FileKind::File);
         }
-    }
-}
-
-fn stat_of(attr: &Attr) -> Stat {
-    Stat {
-        inode: attr.inode.0,
-        kind: attr.kind,
-        mode: attr.mode,
-        uid: attr.uid,
-        gid: attr.gid,
-        size: attr.size,
-        stored: attr.stored,
-        times: [attr.atime, attr.mtime],
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the three commands: opens the sessions, watches the work, and makes its result durable.
+//! Runs the commands: opens the sessions, watches the work, and makes its result durable.
 
 use super::{
     copy::{copy, measure},
@@ -11,6 +11,7 @@ use super::{
 use crate::{
     args::{self, CopyOptions},
     failure::{Failure, machine},
+    mounts,
 };
 use dfs_host::{limits, progress::Unit};
 use std::{
@@ -51,18 +52,62 @@ pub(crate) async fn put(args: &args::Put) -> Result<(), Failure> {
 /// Runs `dfs get`.
 pub(crate) async fn get(args: &args::Get) -> Result<(), Failure> {
     let (sources, target) = match &args.path[..] {
-        [sources @ .., target] if !sources.is_empty() => (sources, local(target)),
-        alone => (alone, local("-".as_ref())),
+        [sources @ .., target] if !sources.is_empty() => (sources, target.as_path()),
+        alone => (alone, "-".as_ref()),
     };
-    let (options, is_printed) = (
+    check_count(args.options, sources.len())?;
+    if !args.options.no_target_directory && may_be_matches(&args.path, target) {
+        return Err(Failure::Usage(
+            "the last path is a file in dfs, and would be replaced; `dfs cat` prints all paths, and `dfs get -T` replaces it",
+        ));
+    }
+    fetch(
+        "dfs get",
+        &args.master,
         args.options,
-        target.shown() == "-" && io::stdout().is_terminal(),
-    );
-    check_count(options, sources.len())?;
+        sources,
+        local(target),
+    )
+    .await
+}
+
+/// Runs `dfs cat`.
+pub(crate) async fn cat(args: &args::Cat) -> Result<(), Failure> {
+    fetch(
+        "dfs cat",
+        &args.master,
+        CopyOptions::default(),
+        &args.path,
+        local("-".as_ref()),
+    )
+    .await
+}
+
+/// Whether a pattern may have matched the target too. `dfs get logs/*.txt` prints its only match.
+fn may_be_matches(paths: &[PathBuf], target: &Path) -> bool {
+    let all = mounts::all().unwrap_or_default();
+    let is_mounted = |path: &PathBuf| {
+        std::path::absolute(path)
+            .is_ok_and(|path| mounts::enter(&path, &all, |at| at.read_link().ok()).is_some())
+    };
+    target != "-"
+        && paths.iter().all(is_mounted)
+        && target.symlink_metadata().is_ok()
+        && !target.is_dir()
+}
+
+async fn fetch(
+    command: &str,
+    master: &args::Master,
+    options: CopyOptions,
+    sources: &[PathBuf],
+    target: Operand,
+) -> Result<(), Failure> {
+    let is_printed = target.shown() == "-" && io::stdout().is_terminal();
     let work = move |job: &Arc<Job>, sources: Vec<Operand>| {
         transfer(job, options, &sources, &target, is_printed)
     };
-    run(("dfs get", false), &args.master, sources, Box::new(work)).await
+    run((command, false), master, sources, Box::new(work)).await
 }
 
 /// Runs `dfs rm`.
@@ -104,7 +149,7 @@ fn transfer(
     let total = sources.iter().all(|one| one.shown() != "-").then_some(0);
     if !uses_terminal && job.show("copying", Unit::Bytes, total) {
         let (job, sources) = (job.clone(), sources.to_vec());
-        thread::spawn(move || measure(&job, &sources, options.recursive));
+        thread::spawn(move || measure(&job, &sources, options.copies_trees()));
     }
     job.report(copy(job, options, sources, target));
 }

@@ -1,14 +1,12 @@
 //! Copies one file. The copy gets its name last, so it appears whole or not at all.
 
 use super::{
+    attributes::{Copier, Keep, Model, acl_of},
     job::{Job, cannot},
-    tree::{Entry, Source, Stat, Update, check_regular, for_other_group, unless},
+    tree::{Draft, Entry, Source, Update, check_regular, unless},
 };
 use crate::failure::Failure;
-use dfs_proto::{
-    attr::{FileKind, SET_GROUP, SET_USER},
-    service::User,
-};
+use dfs_proto::attr::FileKind;
 use std::{
     fs::File,
     io::{self, ErrorKind, Write},
@@ -31,27 +29,36 @@ impl Content<'_> {
         self.pour(false, &mut write).map(drop)
     }
 
-    /// Creates or replaces a file. With `preserves`, it gets the source's mode and times.
-    pub(super) fn store(mut self, to: &Entry, user: &User, preserves: bool) -> Result<(), Failure> {
-        let (source, failed) = (self.source.stat(), cannot("write", &to.shown));
-        let old = replaced(to, user, preserves).map_err(failed)?;
-        let mode = old.as_ref().map_or(source.mode & 0o777, |_| 0o600);
+    /// Creates or replaces a file.
+    pub(super) fn store(mut self, to: &Entry, copier: Copier<'_>) -> Result<(), Failure> {
+        let (stat, failed) = (self.source.stat(), cannot("write", &to.shown));
+        let source = Model::of(self.source.inode(), stat, copier.keep)
+            .map_err(cannot("read", self.shown))?;
+        let old = replaced(to, copier).map_err(failed)?;
         // The next copy of the tree removes the drafts of a killed one.
-        let is_brief = to.depth > 0 && source.size <= PART_BYTES.into();
-        let mut draft = to.parent.draft(mode, is_brief).map_err(failed)?;
+        let is_brief = to.depth > 0 && stat.size <= PART_BYTES.into();
+        let is_plain = old.is_none() && copier.keep == Keep::Nothing;
+        let draft = match is_plain {
+            true => plain_draft(to, &source),
+            false => to.parent.draft(0o600, is_brief),
+        };
+        let mut draft = draft.map_err(failed)?;
         let mut write = |at, bytes: &[u8]| draft.write(at, bytes).map_err(failed);
-        let size = self.pour(source.stored < source.size, &mut write)?;
-        let new = draft.stat().map_err(failed)?;
-        let mut update = attributes(
-            user,
-            preserves.then_some(source),
-            old.as_ref().map(|old| old.0),
-            new,
-        );
-        (update.size, update.acl) = ((new.size != size).then_some(size), old.map(|old| old.1));
-        draft
-            .complete(&update, update.acl.is_some())
-            .map_err(failed)?;
+        let size = Some(self.pour(stat.stored < stat.size, &mut write)?);
+        let settle = || {
+            let copy = draft.inode();
+            if size != Some(copy.stat()?.size) {
+                copy.update(&Update {
+                    size,
+                    ..Update::default()
+                })?;
+            }
+            match is_plain {
+                true => Ok(()),
+                false => copier.settle((copy, &to.shown), &source, old.as_ref()),
+            }
+        };
+        draft.complete(&settle, old.is_some()).map_err(failed)?;
         self.job.check()?;
         to.name()
             .and_then(|name| draft.publish(name))
@@ -95,46 +102,30 @@ impl Content<'_> {
     }
 }
 
-/// The regular file that the copy will replace, with its access-control list.
-fn replaced(to: &Entry, user: &User, preserves: bool) -> io::Result<Option<(Stat, bytes::Bytes)>> {
+/// A draft with the source's permissions, less the umask and those that its group or inherited ACL would widen.
+fn plain_draft<'a>(to: &'a Entry, source: &Model) -> io::Result<Box<dyn Draft + 'a>> {
+    let draft = to.parent.draft(source.rights.flat() & 0o777, false)?;
+    let new = draft.inode().stat()?;
+    let limit = source.limit(new.gid, !acl_of(draft.inode())?.is_empty()) & 0o777;
+    match new.mode & 0o777 & !limit {
+        0 => Ok(draft),
+        // A chmod would not stop a user that has opened a named draft meanwhile.
+        _ => to.parent.draft(limit, false),
+    }
+}
+
+/// The regular file that the copy will replace.
+fn replaced(to: &Entry, Copier { user, keep, .. }: Copier<'_>) -> io::Result<Option<Model>> {
     let inspect = || match to.stat()? {
         old if old.kind != FileKind::Symlink => {
             check_regular(old.kind)?;
             // A tree with read-only files can thus be copied again.
-            if !preserves || old.uid != user.uid || user.uid == 0 {
+            if keep == Keep::Nothing || old.uid != user.uid || user.uid == 0 {
                 to.parent.check_writable(to.name()?)?;
             }
-            Ok(Some((old, to.parent.acl(to.name()?)?)))
+            Model::of(&*to.parent.inode(to.name()?)?, old, Keep::Modes).map(Some)
         }
         _ => Ok(None),
     };
     Ok(unless(ErrorKind::NotFound, inspect())?.flatten())
-}
-
-/// The attributes for the `new` file: those of a preserved `source`, or else those of the `old` file. Pure.
-fn attributes(user: &User, source: Option<Stat>, old: Option<Stat>, new: Stat) -> Update {
-    let is_member = |gid| user.uid == 0 || user.is_in(gid);
-    let uid = old
-        .map(|old| old.uid)
-        .filter(|uid| *uid != 0 && user.uid == 0);
-    let gid = old
-        .map(|old| old.gid)
-        .filter(|gid| *gid != new.gid && is_member(*gid));
-    let (owner, group) = (uid.unwrap_or(new.uid), gid.unwrap_or(new.gid));
-    let mode = match (source, old) {
-        (Some(source), _) if (source.uid, source.gid) == (owner, group) && is_member(group) => {
-            source.mode
-        }
-        (Some(source), _) => source.mode & !(SET_USER | SET_GROUP),
-        (None, Some(old)) if old.gid == group => old.mode & 0o777,
-        (None, Some(old)) => for_other_group(old.mode),
-        (None, None) => new.mode,
-    };
-    Update {
-        uid,
-        gid,
-        mode: (mode != new.mode || old.is_some()).then_some(mode),
-        times: source.map(|source| source.times),
-        ..Update::default()
-    }
 }

@@ -1,17 +1,17 @@
 //! Copies operands as cp(1) reads them. One thread walks the trees, and others copy their files.
 
 use super::{
+    attributes::{Copier, Keep, Model},
     content::Content,
     job::{Job, cannot},
+    links::Links,
     local,
     operand::{Operand, Route},
-    tree::{Entry, Folder, Stat, Update, check_regular, draft_name, is_draft, unless},
+    rights::for_anyone,
+    tree::{Entry, Folder, Stat, Update, check_regular, draft_name, unless},
 };
 use crate::{admin::this_user, args::CopyOptions, failure::Failure};
-use dfs_proto::{
-    attr::{FileKind, SET_GROUP},
-    service::User,
-};
+use dfs_proto::{attr::FileKind, change::Make};
 use nix::errno::Errno;
 use parking_lot::Mutex;
 use std::{
@@ -30,7 +30,7 @@ const FILES_MAX: usize = 8;
 /// The files by which the walk may lead. Each can hold two directories open.
 const QUEUE_MAX: usize = 128;
 
-/// A source file, its target, and the directory that waits for it.
+/// A source other than a directory, its target, and the directory that waits for it.
 type Task<'a> = (Entry, Entry, Option<Arc<Filling<'a>>>);
 
 /// Copies the sources to the target, or into it if it is a directory.
@@ -65,9 +65,15 @@ pub(super) fn copy(
     } else {
         1
     };
-    let mut taken = HashSet::new();
+    let (mut taken, links) = (HashSet::new(), Links::default());
     for sources in sources.chunks(at_once) {
-        copy_at_once(job, options, sources, (target, is_inside), &mut taken);
+        copy_at_once(
+            job,
+            options,
+            sources,
+            (target, is_inside),
+            (&mut taken, &links),
+        );
     }
     Ok(())
 }
@@ -77,33 +83,32 @@ fn copy_at_once(
     options: CopyOptions,
     sources: &[Operand],
     (target, is_inside): (&Operand, bool),
-    taken: &mut HashSet<String>,
+    (taken, links): (&mut HashSet<String>, &Links),
 ) {
     let user = &match &target.route {
         Route::Session(session, _) => session.user.clone(),
         Route::Local | Route::Mount => this_user(),
     };
-    let is_tree = options.recursive;
-    let (files, queue) = sync_channel::<Task<'_>>(QUEUE_MAX);
+    let is_tree = options.copies_trees();
+    let keep = match options.archive {
+        true => Keep::All,
+        false if is_tree || options.preserve => Keep::Modes,
+        false => Keep::Nothing,
+    };
+    let copier = Copier { job, user, keep };
+    let (files, queue) = sync_channel::<(FileKind, Task<'_>)>(QUEUE_MAX);
     let queue = Mutex::new(queue);
     let next = || queue.lock().recv().ok();
     thread::scope(|scope| {
         for _ in 0..FILES_MAX {
             scope.spawn(|| {
-                while let Some((from, to, _directory)) = next() {
-                    job.report(copy_file(
-                        job,
-                        &from,
-                        &to,
-                        user,
-                        is_tree || options.preserve,
-                    ));
+                while let Some((kind, (from, to, _directory))) = next() {
+                    job.report(copy_entry(copier, links, kind, &from, &to));
                 }
             });
         }
         let mut walk = Walk {
-            job,
-            user,
+            copier,
             is_tree,
             files,
             taken,
@@ -151,48 +156,72 @@ fn print(job: &Job, source: &Operand, stream: &File, shown: &str) -> Result<(), 
     open(job, &from)?.print(stream, shown)
 }
 
-fn copy_file(
-    job: &Job,
+/// Copies any entry but a directory.
+fn copy_entry(
+    copier: Copier<'_>,
+    links: &Links,
+    kind: FileKind,
     from: &Entry,
     to: &Entry,
-    user: &User,
-    preserves: bool,
 ) -> Result<(), Failure> {
-    job.check()?;
-    match open(job, from)?.store(to, user, preserves) {
+    copier.job.check()?;
+    let copy = || match kind {
+        FileKind::File => copy_file(copier, from, to),
+        _ => copy_special(copier, from, to).map_err(cannot("make", &to.shown)),
+    };
+    if copier.keep != Keep::All {
+        return copy();
+    }
+    let source = from.stat().map_err(cannot("read", &from.shown))?;
+    links.link_or(copier.job, (source, to), copy)
+}
+
+fn copy_file(copier: Copier<'_>, from: &Entry, to: &Entry) -> Result<(), Failure> {
+    match open(copier.job, from)?.store(to, copier) {
         // Another copy has taken the draft for a leftover. The draft of an operand has no name.
         Err(Failure::Machine { source, .. }) if source.kind() == ErrorKind::NotFound => {
-            open(job, from)?.store(
+            open(copier.job, from)?.store(
                 &Entry {
                     depth: 0,
                     ..to.clone()
                 },
-                user,
-                preserves,
+                copier,
             )
         }
         stored => stored,
     }
 }
 
-fn copy_link(from: &Entry, to: &Entry) -> io::Result<()> {
-    let (times, target) = (from.stat()?.times, from.parent.read_link(from.name()?)?);
-    let make = |name| to.parent.make_link(name, &target, times);
-    let draft = draft_name();
-    if unless(ErrorKind::AlreadyExists, make(to.name()?))?.is_some() {
-        return Ok(());
-    }
-    make(&draft)?;
-    let renamed = to.parent.rename(&draft, to.name()?);
-    renamed.inspect_err(|_| drop(to.parent.remove(&draft, FileKind::Symlink)))
+/// Copies a symbolic link, a pipe, a socket or a device.
+fn copy_special(copier: Copier<'_>, from: &Entry, to: &Entry) -> io::Result<()> {
+    let (inode, replaced) = (from.parent.inode(from.name()?)?, || {
+        Error::other("another file has taken its place")
+    });
+    let source = Model::of(&*inode, inode.stat()?, copier.keep)?;
+    let (what, mode) = match source.stat.kind {
+        FileKind::Symlink => (Make::Symlink(from.parent.read_link(from.name()?)?), 0o777),
+        FileKind::Fifo => (Make::Fifo, 0o600),
+        FileKind::Socket => (Make::Socket, 0o600),
+        FileKind::CharDevice => (Make::CharDevice(source.stat.rdev), 0o600),
+        FileKind::BlockDevice => (Make::BlockDevice(source.stat.rdev), 0o600),
+        FileKind::File | FileKind::Directory => return Err(replaced()),
+    };
+    to.place(|name| {
+        to.parent.make(name, &what, mode)?;
+        let copy = to.parent.inode(name)?;
+        // Root must not give away a file that the directory's owner has linked there.
+        match copy.stat()? {
+            new if (new.kind, new.links) != (source.stat.kind, 1) => Err(replaced()),
+            _ => copier.settle((&*copy, &to.shown), &source, None),
+        }
+    })
 }
 
 /// The walk over all sources.
 struct Walk<'a> {
-    job: &'a Job,
-    user: &'a User,
+    copier: Copier<'a>,
     is_tree: bool,
-    files: SyncSender<Task<'a>>,
+    files: SyncSender<(FileKind, Task<'a>)>,
     /// The targets of the operands that are files.
     taken: &'a mut HashSet<String>,
     /// The target of the present tree, with its inode.
@@ -206,7 +235,7 @@ impl<'a> Walk<'a> {
         target: &Operand,
         is_inside: bool,
     ) -> Result<(), Failure> {
-        let (job, shown) = (self.job, &source.shown());
+        let (job, shown) = (self.copier.job, &source.shown());
         let unreadable = cannot("read", shown);
         let refuse = |why: &str| Err(cannot("copy", shown)(Error::other(why)));
         let target = match source.name().filter(|_| is_inside) {
@@ -227,11 +256,11 @@ impl<'a> Walk<'a> {
             && let Some(stream) = source.stream(false).map_err(unreadable)?
         {
             let source = local::stream(stream).map_err(unreadable)?;
-            return Content { job, source, shown }.store(
-                &resolve(FileKind::File)?,
-                self.user,
-                false,
-            );
+            let copier = Copier {
+                keep: Keep::Nothing,
+                ..self.copier
+            };
+            return Content { job, source, shown }.store(&resolve(FileKind::File)?, copier);
         }
         let from = source
             .resolve(!self.is_tree || source.has_slash())
@@ -250,12 +279,15 @@ impl<'a> Walk<'a> {
     fn entry(&mut self, kind: FileKind, task: Task<'a>) -> Result<(), Failure> {
         let (from, to, _) = &task;
         match kind {
-            FileKind::File => {
-                self.files.send(task).expect("the queue outlives the walk");
+            FileKind::Directory => self.directory(from, to),
+            _ if self.copier.keep == Keep::All
+                || [FileKind::File, FileKind::Symlink].contains(&kind) =>
+            {
+                self.files
+                    .send((kind, task))
+                    .expect("the queue outlives the walk");
                 Ok(())
             }
-            FileKind::Directory => self.directory(from, to),
-            FileKind::Symlink => copy_link(from, to).map_err(cannot("make the link", &to.shown)),
             _ => check_regular(kind).map_err(cannot("copy", &from.shown)),
         }
     }
@@ -270,15 +302,16 @@ impl<'a> Walk<'a> {
             )));
         }
         let entries = from.directory.list().map_err(unreadable)?;
+        let source = Model::of(&*from.directory, source, self.copier.keep).map_err(unreadable)?;
         let filling = Arc::new(self.prepare(to, source).map_err(unwritable)?);
-        for (name, kind) in entries.iter().filter(|(name, _)| !is_draft(name)) {
-            self.job.check()?;
+        for (name, kind) in entries.iter().filter(|(name, _)| !name.is_draft()) {
+            self.copier.job.check()?;
             let task = (
                 from.entry(name),
                 filling.folder.entry(name),
                 Some(filling.clone()),
             );
-            self.job.report(self.entry(*kind, task));
+            self.copier.job.report(self.entry(*kind, task));
         }
         Ok(())
     }
@@ -294,7 +327,7 @@ impl<'a> Walk<'a> {
         };
         let probe = draft_name();
         top.directory
-            .make_link(&probe, &"probe".into(), source.times)?;
+            .make(&probe, &Make::Symlink("probe".into()), 0o777)?;
         let is_seen = from.directory.find(&probe).is_ok();
         top.directory
             .remove(&probe, FileKind::Symlink)
@@ -302,65 +335,63 @@ impl<'a> Walk<'a> {
     }
 
     /// Creates a target directory, or clears an existing one of drafts. Its owner may write it meanwhile.
-    fn prepare(&mut self, to: &Entry, source: Stat) -> io::Result<Filling<'a>> {
-        let make = || {
-            to.parent
-                .make_directory(to.name()?, source.mode & 0o1777 | 0o700)
-        };
+    fn prepare(&mut self, to: &Entry, source: Model) -> io::Result<Filling<'a>> {
+        let mode = for_anyone(source.rights.flat()) & 0o1777 | 0o700;
+        let make = || to.parent.make(to.name()?, &Make::Directory, mode);
         let is_new = unless(ErrorKind::NotFound, to.stat())?.is_none()
             && unless(ErrorKind::AlreadyExists, make())?.is_some();
         let folder = to.enter()?;
         let (directory, target) = (&folder.directory, folder.directory.stat()?);
         self.top
             .get_or_insert_with(|| (folder.clone(), target.inode));
-        let is_own = is_new || [0, target.uid].contains(&self.user.uid);
-        let mode = source.mode | target.mode & SET_GROUP;
+        let is_own = is_new || [0, target.uid].contains(&self.copier.user.uid);
         // An earlier copy has left a read-only directory.
-        let reopens = is_own && target.mode == mode && mode & 0o200 == 0;
-        if reopens {
+        if is_own && (target.mode | source.stat.mode) & 0o200 == 0 {
+            let mode = Some(target.mode | 0o700);
             directory.update(&Update {
-                mode: Some(mode | 0o700),
+                mode,
                 ..Update::default()
             })?;
         }
         let present = (!is_new).then(|| directory.list().unwrap_or_default());
-        for (name, kind) in present.iter().flatten().filter(|(name, _)| is_draft(name)) {
+        for (name, kind) in present.iter().flatten().filter(|(name, _)| name.is_draft()) {
             // A leftover harms no copy.
             let _ = directory.remove(name, *kind);
         }
-        let update = is_own.then(|| Update {
-            mode: (reopens || mode != target.mode).then_some(mode),
-            times: Some(source.times),
-            ..Update::default()
-        });
-        let job = self.job;
+        let (copier, source) = (self.copier, is_own.then_some(source));
         Ok(Filling {
             is_new,
-            job,
+            copier,
             folder,
-            update,
+            source,
         })
     }
 }
 
-/// A target directory, which gets its mode and times when its last entry is complete.
+/// A target directory, which gets its attributes when its last entry is complete.
 struct Filling<'a> {
     is_new: bool,
-    job: &'a Job,
+    copier: Copier<'a>,
     folder: Folder,
-    update: Option<Update>,
+    /// `None` leaves another user's directory as it is.
+    source: Option<Model>,
 }
 
 impl Drop for Filling<'_> {
     fn drop(&mut self) {
-        if let (Some(update), Ok(())) = (&self.update, self.job.check()) {
-            let failed = cannot("set the mode and times of", &self.folder.shown);
-            let updated = match self.folder.directory.update(update) {
+        let (
+            Folder {
+                directory, shown, ..
+            },
+            job,
+        ) = (&self.folder, self.copier.job);
+        if let (Some(source), Ok(())) = (&self.source, job.check()) {
+            let settled = match self.copier.settle((&**directory, shown), source, None) {
                 // A squashed root does not own the existing directories of root.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && !self.is_new => Ok(()),
-                updated => updated,
+                settled => settled.and_then(|()| directory.sync()),
             };
-            self.job.report(updated.map_err(failed));
+            job.report(settled.map_err(cannot("set the attributes of", shown)));
         }
     }
 }

@@ -122,16 +122,18 @@ impl Operand {
             Route::Local => on_machine(self.typed.clone(), follow, false),
             Route::Mount => on_machine(self.typed.clone(), follow, true),
             Route::Session(session, place) => {
-                in_cluster(Remote::root(session.clone()), place, follow || !is_named)
+                match in_cluster(Remote::root(session.clone()), place, follow || !is_named) {
+                    // A symbolic link may lead into a snapshot, which only the mount shows.
+                    Err(error)
+                        if error.kind() == ErrorKind::NotFound && place.mounted.is_some() =>
+                    {
+                        on_machine(self.typed.clone(), follow, true)
+                    }
+                    found => found,
+                }
             }
         }?;
-        let (shown, depth) = (self.shown(), 0);
-        let entry = Entry {
-            parent,
-            name,
-            shown,
-            depth,
-        };
+        let entry = Entry::new(parent, name, self.shown());
         if self.has_slash() {
             unless(ErrorKind::NotFound, entry.enter())?;
         }

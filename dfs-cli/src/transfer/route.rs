@@ -12,7 +12,6 @@ use crate::{
     place::{self, Place},
     text::shell_word,
 };
-use dfs_proto::mount::SNAPDIR;
 use dfs_trust::Role;
 use std::{
     path::{Component, Path, PathBuf},
@@ -108,10 +107,7 @@ fn needs_kernel(mount: &mounts::Mount, typed: &Path, place: &Place) -> bool {
             .components()
             .skip_while(is_up)
             .any(|part| is_up(&part))
-        || place
-            .path
-            .split(|byte| *byte == b'/')
-            .any(|name| name == SNAPDIR.as_bytes())
+        || place.snapdir().is_some()
 }
 
 /// Opens a session, unless the place is in a mount whose key or root this user lacks.

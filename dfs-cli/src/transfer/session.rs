@@ -138,7 +138,7 @@ fn as_io(error: Error) -> io::Error {
             return io::Error::from_raw_os_error(libc::ENOENT);
         }
         Error::Refused(FsError::Exists) => ErrorKind::AlreadyExists,
-        Error::Refused(FsError::NotPermitted) => ErrorKind::PermissionDenied,
+        Error::Refused(FsError::NotPermitted | FsError::Denied(_)) => ErrorKind::PermissionDenied,
         Error::Refused(FsError::NoSpace(_)) => ErrorKind::StorageFull,
         Error::Refused(FsError::ReadOnly(_)) => ErrorKind::ReadOnlyFilesystem,
         Error::Refused(FsError::QuotaOfBytes { limit, .. }) => {

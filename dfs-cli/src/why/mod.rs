@@ -51,7 +51,7 @@ async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failur
     let admin = Admin::of_place(place, within).await?;
     let mut condition = admin.condition(true).await?;
     check_reach(&admin, &mut condition).await;
-    let attr = admin.find(place, true).await?;
+    let attr = admin.find_present(place, true).await?;
     let mut facts = Facts::of(&condition.status, attr.policy);
     let shown = printable(&place.path);
     for quota in ask!(admin, &shown, quotas_of(attr.inode)).await? {

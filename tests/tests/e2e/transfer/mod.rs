@@ -1,6 +1,8 @@
-//! `dfs put`, `dfs get` and `dfs rm`. Only the tests of `rights` need FUSE.
+//! `dfs put`, `dfs get`, `dfs cat` and `dfs rm`. Only the tests of `archive`, `mounted` and `rights` need FUSE.
 
+mod archive;
 mod mishaps;
+mod mounted;
 mod operands;
 mod rights;
 
@@ -14,6 +16,9 @@ same() { test -d "$1"; diff -a <(describe "$1") <(describe "$2"); }
 names() { dfs ls "$1" --json | sed -n 's/.*"name": *"\([^"]*\)".*/\1/p' | xargs; }
 umask 022; set -x
 "#;
+
+/// Runs `dfs` of the current directory as an ordinary user, who is also in group 99.
+const AS_USER: &str = r#"user() { setpriv --reuid=1234 --regid=1234 --groups=99 ./dfs "$@"; }"#;
 
 /// Runs a script in an empty folder, beside a cluster without a mount in `../data`.
 fn unmounted(options: &str, script: &str) {

@@ -50,6 +50,30 @@ fn pipes_and_devices_are_read_and_written_in_place() {
 }
 
 #[test]
+fn cat_prints_all_its_operands() {
+    let script = r#"echo one | dfs put - /1; echo two | dfs put - /2; test "$(dfs cat /1 /2 /1 | xargs)" = 'one two one'
+        refuses 'no such file' dfs cat /missing /2 > lines; grep -x two lines; refuses 'is a directory' dfs cat /"#;
+    unmounted("", script);
+}
+
+#[test]
+fn undo_restores_a_young_file_that_put_has_replaced() {
+    let script = r#"for n in 1 2 3; do
+            seq $n 9000 | dfs put - /file; echo new | dfs put - /file
+            dfs undo /file --as $n; dfs cat /$n | cmp - <(seq $n 9000)
+        done
+        # A tree has more files than the trash has claims.
+        mkdir tree; for text in old new; do for n in $(seq 100); do echo $text > tree/$n; done; ln -sfn $text tree/link; dfs put -r tree /; done
+        for n in $(seq 1 9 100) link; do dfs undo /tree/$n --as $n.old; done
+        dfs get -r /tree back; test "$(cat back/[0-9]*.old | uniq) $(readlink back/link.old)" = 'old old'
+        # Beyond the rate of the trash, undo either has the last file or says that it does not.
+        for n in $(seq 40); do echo $n | dfs put - /busy; done
+        if dfs undo /busy --as last; then test $(dfs cat /last) = 39; fi
+        echo young | dfs put - /young; dfs rm /young; dfs undo /young"#;
+    unmounted("", script);
+}
+
+#[test]
 fn a_closed_standard_input_replaces_no_file() {
     let script = r#"echo old | dfs put - /file
         refuses 'standard input is closed' sh -c 'dfs put - /file <&-'; test "$(dfs get /file)" = old

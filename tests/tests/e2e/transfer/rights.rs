@@ -1,14 +1,12 @@
 //! The commands obey the caller's permissions and the identity's rights, and agree with a mount.
 
 mod as_root {
-    use crate::transfer::FUNCTIONS;
+    use crate::transfer::{AS_USER, FUNCTIONS};
     use dfs_tests::{
         cluster::{Cluster, Machines},
         process::binary,
         shell,
     };
-
-    const AS_USER: &str = r#"user() { setpriv --reuid=1234 --regid=1234 --groups=99 ./dfs "$@"; }"#;
 
     #[test]
     fn a_user_has_the_permissions_that_a_mount_gives() {
