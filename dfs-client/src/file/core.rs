@@ -34,8 +34,8 @@ use tokio::{
 /// Maximum queued bad-replica reports; further ones are dropped.
 const BAD_MAX: usize = 256;
 
-/// Maximum concurrent lock waits at the master. They share one link with all other calls.
-const LOCK_WAITS_MAX: usize = 256;
+/// Maximum concurrent lock waits at the master. They leave a quarter of their link's 8,192 calls to other work.
+const LOCK_WAITS_MAX: usize = 6144;
 
 /// State shared by all files.
 pub(crate) struct Core {

@@ -18,10 +18,7 @@ use dfs_proto::{
     extent::FileRange,
     session::{LockHeld, LockKind, LockWish},
 };
-use std::{sync::atomic::Ordering, time::Duration};
-
-/// Retry interval for a waiter that gets no slot for waiting at the master.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+use std::sync::atomic::Ordering;
 
 /// The validity of the caller's cache after a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,12 +140,7 @@ impl OpenFile {
     /// Waits without a deadline until [`OpenFile::lock`] is worth retrying. Fails if the master is
     /// unreachable or the wait would deadlock. Cancel-safe.
     pub async fn wait_for_lock(&self, wish: LockWish) -> Result<(), Error> {
-        let room = self.core.lock_waits.acquire();
-        match tokio::time::timeout(RETRY_INTERVAL, room).await {
-            Ok(Ok(_room)) => self.file.wait_for_lock(wish).await,
-            Ok(Err(_)) => Err(Error::ShutDown),
-            Err(_) => Ok(()),
-        }
+        self.file.wait_for_lock(wish).await
     }
 
     /// [`OpenFile::unlock`], if it can be done locally. The first unlock after a write cannot.

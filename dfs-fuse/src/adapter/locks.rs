@@ -201,10 +201,15 @@ impl Adapter {
                 }
                 Ok(granted)
             });
+            // The kernel interrupts a lock request for each signal, so /proc needs no polls until then.
+            let ending = async {
+                caller.interrupted().await;
+                caller.ending().await;
+            };
             let outcome = tokio::select! {
                 biased;
                 outcome = &mut locking => outcome,
-                () = caller.ending() => {
+                () = ending => {
                     reply.error(Errno::EINTR);
                     drop((row, record));
                     // The client releases a lock that arrives after its handle was closed.

@@ -148,7 +148,7 @@ impl Ticks {
             .owners
             .sweep(|session| sessions.table.lock().is_open(session));
         sweep_leases(sessions, now);
-        sessions.wait_queues.lock().lapse(now);
+        sessions.sweep_lock_queues(now);
         note("ending plain TCP", trust.close_when_joined().await);
         note("format level", leader.raise_level().await);
         note("key rotation", trust.rotate_if_due(now).await);

@@ -551,12 +551,13 @@ impl Master for MasterService {
 
     async fn await_lock(
         self,
-        _: Context,
+        context: Context,
         session: SessionId,
         inode: InodeId,
         wish: LockWish,
     ) -> Result<bool, FsError> {
         self.check(session).await?;
-        locks::wait(&self.leader.sessions, session, inode, wish).await
+        let left = dfs_proto::wire::time_left(&context);
+        locks::wait(&self.leader.sessions, session, inode, wish, left).await
     }
 }

@@ -8,14 +8,14 @@
 //! is waived where it would close a cycle: the earlier waiter already waits for the later one,
 //! directly or transitively.
 
-use super::lock_queues::{Place, WaitQueues, Waiting};
+use super::lock_queues::{Place, WaitQueues};
 use dfs_meta::locks::in_the_way;
 use dfs_proto::{
     error::FsError,
     id::InodeId,
-    session::{LockHeld, LockOwner, LockWish, locks::conflict},
+    session::{LockHeld, LockKind, LockOwner, LockWish, locks::conflict},
 };
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 /// Maximum owners visited in one search. A longer cycle goes undetected.
 const SEARCH_MAX: usize = 4096;
@@ -51,18 +51,12 @@ pub(super) fn judge(
             false => Verdict::Blocked,
         });
     }
-    for before in wait_queues.before(inode, place) {
-        if comes_between(before, owner, wish) && !graph.reaches(&[before.owner], owner, true)? {
+    for before in wait_queues.between(inode, None, place) {
+        if before.comes_before(owner, wish) && !graph.reaches(&[before.owner], owner, true)? {
             return Ok(Verdict::Blocked);
         }
     }
     Ok(Verdict::Free)
-}
-
-/// Whether an earlier waiter's request conflicts with that of `owner`.
-fn comes_between(before: &Waiting, owner: LockOwner, wish: &LockWish) -> bool {
-    let wants = (before.wish.range, before.wish.kind);
-    before.owner != owner && conflict(wants, (wish.range, wish.kind))
 }
 
 /// The wait-for graph.
@@ -93,6 +87,8 @@ impl Graph<'_> {
     /// with `order`, queue order too.
     fn reaches(&self, from: &[LockOwner], to: LockOwner, order: bool) -> Result<bool, FsError> {
         let mut seen: HashSet<LockOwner> = HashSet::new();
+        // Equal requests share their edges. This holds the place up to which they were followed.
+        let mut followed: HashMap<_, Place> = HashMap::new();
         let mut next = from.to_vec();
         while let Some(owner) = next.pop() {
             if owner == to {
@@ -102,11 +98,18 @@ impl Graph<'_> {
                 continue;
             }
             for (place, waiting) in self.wait_queues.of(owner) {
-                next.extend(self.holders(waiting.inode, owner, &waiting.wish)?);
+                let (inode, wish) = (waiting.inode, &waiting.wish);
+                let request = (inode, wish.range, wish.kind == LockKind::Shared);
+                let start = followed.get(&request).copied();
+                followed.insert(request, start.map_or(place, |start| place.max(start)));
                 if order {
-                    let before = self.wait_queues.before(waiting.inode, Some(place));
-                    let before = before.filter(|b| comes_between(b, owner, &waiting.wish));
+                    let before = self.wait_queues.between(inode, start, Some(place));
+                    let before = before.filter(|before| before.comes_before(owner, wish));
                     next.extend(before.map(|before| before.owner));
+                }
+                // The holders are visited first, because they lead out of a long queue.
+                if start.is_none() {
+                    next.extend(self.holders(inode, owner, wish)?);
                 }
             }
         }
@@ -118,7 +121,7 @@ impl Graph<'_> {
 mod tests {
     use super::*;
     use LockKind::{Exclusive, Shared};
-    use dfs_proto::{extent::FileRange, id::SessionId, session::LockKind};
+    use dfs_proto::{extent::FileRange, id::SessionId};
 
     /// Held locks: inode, owner, start, end, kind.
     type Locks<'a> = &'a [(u64, u64, u64, u64, LockKind)];
@@ -207,6 +210,26 @@ mod tests {
         assert_eq!(first, Verdict::Blocked);
         let second = judged(&wait_queues, &locks, 1, wish(2, 0, 10, Exclusive));
         assert_eq!(second, Verdict::Deadlock);
+    }
+
+    #[test]
+    fn a_search_through_a_long_queue_reads_its_locks_once() {
+        let mut wait_queues = WaitQueues::default();
+        // Owner 2 waits on inode 1 for owner 1, which is the last of a queue on inode 2.
+        let locks = [(1, 1, 0, 10, Shared), (2, 3, 0, 10, Exclusive)];
+        join(&mut wait_queues, 1, wish(2, 0, 10, Exclusive));
+        for waiter in (10..2010).chain([1]) {
+            join(&mut wait_queues, 2, wish(waiter, 0, 10, Exclusive));
+        }
+        let (reads, reader) = (std::cell::Cell::new(0), wish(4, 0, 10, Shared));
+        let counted = |inode| {
+            reads.set(reads.get() + 1);
+            held(&locks)(inode)
+        };
+        let verdict = judge(&wait_queues, &counted, InodeId(1), owner(4), &reader, None);
+        assert_eq!((verdict, reads.get()), (Ok(Verdict::Blocked), 3));
+        let ahead = wish(500, 0, 10, Shared);
+        assert_eq!(judged(&wait_queues, &locks, 1, ahead), Verdict::Free);
     }
 
     #[test]

@@ -51,7 +51,11 @@ pub(crate) async fn holders(
     if !is_detailed {
         return Ok(found);
     }
-    found.waiting = sessions.wait_queues.lock().before(inode, None).count() as u64;
+    found.waiting = sessions
+        .wait_queues
+        .lock()
+        .between(inode, None, None)
+        .count() as u64;
     paged::aside(&sessions.reader, move |reader| {
         detailed(reader, inode, found)
     })

@@ -3,31 +3,45 @@
 //! The queues are soft state of the leader. A waiter holds its place while its call is pending and
 //! for a grace period afterwards. It must poll again or lock within that period, or its place
 //! expires. The caller supplies the time.
+//!
+//! A change wakes only one waiter of its queue. That one reads the held locks, and wakes the waiters that
+//! can proceed. The others sleep, so the cost of a handover hardly depends on their number.
 
+use dfs_meta::locks::in_the_way;
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
-    session::{LockOwner, LockWish},
+    session::{LockHeld, LockOwner, LockWish, locks::conflict},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
     time::Duration,
 };
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 /// How long a place is reserved without a pending call.
 pub(super) const KEEP: Duration = Duration::from_secs(2);
 /// Maximum waiters over all inodes.
-const WAITING_MAX: usize = 16_384;
-/// Maximum waiters per queue. Each waiter scans those ahead of it.
-const QUEUE_MAX: usize = 1024;
+const WAITING_MAX: usize = 65_536;
+/// Maximum waiters per queue. Each review scans them.
+const QUEUE_MAX: usize = 16_384;
+/// Maximum queues that a sweep has reviewed. The others rely on the next calls of their waiters.
+const SWEPT_MAX: usize = 128;
 
 /// A position in a wait queue. Smaller values arrived earlier.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Place(u64);
 
+impl Place {
+    /// Shortens a call by up to a quarter, so that waiters that arrived together do not return together.
+    pub(super) fn stagger(self, call: Duration) -> Duration {
+        call - call / 4 / 256 * u32::from(self.0.to_le_bytes()[0])
+    }
+}
+
 /// A blocked lock request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub struct Waiting {
     /// The waiting owner.
     pub owner: LockOwner,
@@ -35,15 +49,34 @@ pub struct Waiting {
     pub inode: InodeId,
     /// The requested lock.
     pub wish: LockWish,
-    /// When the place expires; `None` while a call is pending.
-    expires: Option<Duration>,
+    /// See [`Signals::turn`].
+    turn: Arc<Notify>,
+}
+
+impl Waiting {
+    /// Whether this request conflicts with a later one of `owner`.
+    pub(super) fn comes_before(&self, owner: LockOwner, wish: &LockWish) -> bool {
+        let wants = (self.wish.range, self.wish.kind);
+        self.owner != owner && conflict(wants, (wish.range, wish.kind))
+    }
+}
+
+/// The events that a pending call awaits.
+#[derive(Debug)]
+pub struct Signals {
+    /// The waiter's verdict may have changed, or its place is gone.
+    pub turn: Arc<Notify>,
+    /// The queue or its locks have changed. The one receiver must call [`WaitQueues::review`].
+    pub change: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
 struct WaitQueue {
     places: BTreeSet<Place>,
-    /// Changes when a waiter may be able to proceed.
-    news: watch::Sender<u64>,
+    /// See [`Signals::change`].
+    change: Arc<Notify>,
+    /// The inode's locks at the last review.
+    held: Vec<LockHeld>,
 }
 
 /// The wait queues of all inodes.
@@ -51,8 +84,10 @@ struct WaitQueue {
 pub struct WaitQueues {
     last: u64,
     waiting: BTreeMap<Place, Waiting>,
-    wait_queues: HashMap<InodeId, WaitQueue>,
+    wait_queues: BTreeMap<InodeId, WaitQueue>,
     owners: HashMap<LockOwner, BTreeSet<Place>>,
+    /// The places without a pending call, and when they expire.
+    reserved: BTreeMap<Place, Duration>,
     /// Lock attempts in progress.
     attempts: HashMap<InodeId, usize>,
 }
@@ -87,10 +122,8 @@ impl WaitQueues {
         owner: LockOwner,
         wish: LockWish,
     ) -> Result<Place, FsError> {
-        if let Some(place) = self.place(inode, owner, &wish, |waits| waits.expires.is_some()) {
-            if let Some(waiting) = self.waiting.get_mut(&place) {
-                waiting.expires = None;
-            }
+        if let Some(place) = self.find(self.reserved.keys(), (inode, owner), &wish) {
+            self.reserved.remove(&place);
             return Ok(place);
         }
         let wait_queue = self
@@ -108,7 +141,7 @@ impl WaitQueues {
             owner,
             inode,
             wish,
-            expires: None,
+            turn: Arc::default(),
         };
         self.waiting.insert(place, waiting);
         self.wait_queues
@@ -117,24 +150,28 @@ impl WaitQueues {
             .places
             .insert(place);
         self.owners.entry(owner).or_default().insert(place);
+        self.wake(inode);
         Ok(place)
     }
 
     /// Reserves a waiter's place for a grace period after its call has ended.
     pub fn keep(&mut self, place: Place, now: Duration) {
-        if let Some(waiting) = self.waiting.get_mut(&place) {
-            waiting.expires = Some(now + KEEP);
+        if self.waiting.contains_key(&place) {
+            self.reserved.insert(place, now + KEEP);
         }
     }
 
-    /// Removes a waiter and wakes the rest of its queue.
+    /// Removes a waiter and has its queue reviewed.
     pub fn leave(&mut self, place: Place) {
-        let Some(Waiting { owner, inode, .. }) = self.waiting.remove(&place) else {
+        let Some(gone) = self.waiting.remove(&place) else {
             return;
         };
+        let Waiting { owner, inode, .. } = gone;
+        gone.turn.notify_one();
+        self.reserved.remove(&place);
         if let Some(wait_queue) = self.wait_queues.get_mut(&inode) {
             wait_queue.places.remove(&place);
-            wait_queue.news.send_modify(|news| *news += 1);
+            wait_queue.change.notify_one();
             if wait_queue.places.is_empty() {
                 self.wait_queues.remove(&inode);
             }
@@ -149,79 +186,117 @@ impl WaitQueues {
 
     /// Removes a waiter whose request was granted or finally rejected.
     pub fn served(&mut self, inode: InodeId, owner: LockOwner, wish: &LockWish) {
-        if let Some(place) = self.place(inode, owner, wish, |_| true) {
+        if let Some(place) = self.place_of(inode, owner, wish) {
             self.leave(place);
         }
     }
 
     /// Removes the waiters of an ended session. Wakes all queues, because its locks are released.
     pub fn end(&mut self, session: SessionId) {
-        let of_session = |waiting: &Waiting| waiting.owner.session == session;
-        self.leave_all(of_session);
-        for wait_queue in self.wait_queues.values() {
-            wait_queue.news.send_modify(|news| *news += 1);
+        let gone = self.waiting.iter();
+        let gone = gone.filter(|(_, waiting)| waiting.owner.session == session);
+        for place in Vec::from_iter(gone.map(|(place, _)| *place)) {
+            self.leave(place);
         }
+        self.wait_queues.keys().for_each(|inode| self.wake(*inode));
     }
 
     /// Removes waiters whose reserved place has expired.
     pub fn lapse(&mut self, now: Duration) {
-        self.leave_all(|waiting| waiting.expires.is_some_and(|expires| expires <= now));
-    }
-
-    fn leave_all(&mut self, selected: impl Fn(&Waiting) -> bool) {
-        let gone = self.waiting.iter().filter(|(_, waiting)| selected(waiting));
-        let gone: Vec<Place> = gone.map(|(place, _)| *place).collect();
-        gone.into_iter().for_each(|place| self.leave(place));
-    }
-
-    /// Wakes an inode's waiters after an unlock.
-    pub fn wake(&mut self, inode: InodeId) {
-        if let Some(wait_queue) = self.wait_queues.get(&inode) {
-            wait_queue.news.send_modify(|news| *news += 1);
+        let gone = self.reserved.iter().filter(|(_, expires)| **expires <= now);
+        for place in Vec::from_iter(gone.map(|(place, _)| *place)) {
+            self.leave(place);
         }
     }
 
-    /// Returns a channel that changes when the waiters of `inode` should retry.
-    pub fn news(&mut self, inode: InodeId) -> watch::Receiver<u64> {
-        self.wait_queues.entry(inode).or_default().news.subscribe()
+    /// Has an inode's queue reviewed after a change of its locks.
+    pub fn wake(&self, inode: InodeId) {
+        if let Some(wait_queue) = self.wait_queues.get(&inode) {
+            wait_queue.change.notify_one();
+        }
+    }
+
+    /// Wakes the waiters that neither the `held` locks nor earlier waiters block. A holder may overtake.
+    pub fn review(&mut self, inode: InodeId, held: Vec<LockHeld>) {
+        let mut earlier: Vec<&Waiting> = Vec::new();
+        for waiting in self.between(inode, None, None) {
+            let Waiting { owner, wish, .. } = waiting;
+            if in_the_way(&held, *owner, wish).is_none()
+                && (!earlier.iter().any(|one| one.comes_before(*owner, wish))
+                    || held.iter().any(|lock| lock.owner == *owner))
+            {
+                waiting.turn.notify_one();
+            }
+            earlier.push(waiting);
+        }
+        if let Some(wait_queue) = self.wait_queues.get_mut(&inode) {
+            wait_queue.held = held;
+        }
+    }
+
+    /// Wakes the waiters whose verdict can change without a change of their own queue.
+    ///
+    /// Each cycle passes through a holder that waits itself, so only those must overtake or fail. The lock
+    /// of a `dormant` session needs one waiter that takes it away. A review finds the rare release that
+    /// wakes no queue, such as a repair of the tables.
+    pub fn sweep(&self, dormant: &[SessionId]) {
+        (self.wait_queues.keys().take(SWEPT_MAX)).for_each(|inode| self.wake(*inode));
+        let mut holders = BTreeSet::new();
+        let queues = self.wait_queues.iter();
+        for (inode, lock) in queues.flat_map(|(at, queue)| queue.held.iter().map(|one| (*at, one)))
+        {
+            holders.insert(lock.owner);
+            let is_blocked = |one: &&Waiting| {
+                one.owner.session != lock.owner.session
+                    && in_the_way(&[*lock], one.owner, &one.wish).is_some()
+            };
+            if dormant.contains(&lock.owner.session)
+                && let Some(first) = self.between(inode, None, None).find(is_blocked)
+            {
+                first.turn.notify_one();
+            }
+        }
+        let waits = holders.into_iter().flat_map(|holder| self.of(holder));
+        waits.for_each(|(_, waiting)| waiting.turn.notify_one());
+    }
+
+    /// The signals of a place, unless it is gone.
+    pub fn signals(&self, place: Place) -> Option<Signals> {
+        let waiting = self.waiting.get(&place)?;
+        Some(Signals {
+            turn: waiting.turn.clone(),
+            change: self.wait_queues.get(&waiting.inode)?.change.clone(),
+        })
     }
 
     /// The place at which an owner waits for exactly this lock.
     pub fn place_of(&self, inode: InodeId, owner: LockOwner, wish: &LockWish) -> Option<Place> {
-        self.place(inode, owner, wish, |_| true)
+        self.find(self.owners.get(&owner)?.iter(), (inode, owner), wish)
     }
 
-    fn place(
+    fn find<'a>(
         &self,
-        inode: InodeId,
-        owner: LockOwner,
+        among: impl Iterator<Item = &'a Place>,
+        of: (InodeId, LockOwner),
         wish: &LockWish,
-        and: impl Fn(&Waiting) -> bool,
     ) -> Option<Place> {
-        let same = |waiting: &Waiting| {
-            let (theirs, ours) = (&waiting.wish, wish);
-            waiting.inode == inode && (theirs.range, theirs.kind) == (ours.range, ours.kind)
+        let is_same = |one: &Waiting| {
+            (one.inode, one.owner) == of
+                && (one.wish.range, one.wish.kind) == (wish.range, wish.kind)
         };
-        let places = self.owners.get(&owner)?;
-        let mut found = places.iter().filter(|place| {
-            let waiting = self.waiting.get(place);
-            waiting.is_some_and(|waiting| same(waiting) && and(waiting))
-        });
-        found.next().copied()
+        (among.copied()).find(|place| self.waiting.get(place).is_some_and(is_same))
     }
 
-    /// The waiters of `inode` ahead of `place`, or all of them, oldest first.
-    pub fn before(
+    /// The waiters of `inode` from `start` on and ahead of `end`, oldest first. `None` is no bound.
+    pub fn between(
         &self,
         inode: InodeId,
-        place: Option<Place>,
+        start: Option<Place>,
+        end: Option<Place>,
     ) -> impl Iterator<Item = &Waiting> + '_ {
-        let places = self
-            .wait_queues
-            .get(&inode)
-            .map(|wait_queue| &wait_queue.places);
-        let before = move |other: &&Place| place.is_none_or(|place| **other < place);
-        let places = places.into_iter().flatten().take_while(before);
+        let queue = self.wait_queues.get(&inode).into_iter();
+        let places = queue.flat_map(move |queue| queue.places.range(start.unwrap_or(Place(0))..));
+        let places = places.take_while(move |place| end.is_none_or(|end| **place < end));
         places.filter_map(|place| self.waiting.get(place))
     }
 
@@ -246,6 +321,7 @@ impl WaitQueues {
 mod tests {
     use super::*;
     use dfs_proto::{extent::FileRange, session::LockKind};
+    use futures::FutureExt;
 
     const INODE: InodeId = InodeId(7);
 
@@ -266,8 +342,60 @@ mod tests {
     }
 
     fn owners(wait_queues: &WaitQueues) -> Vec<u64> {
-        let wait_queue = wait_queues.before(INODE, None);
+        let wait_queue = wait_queues.between(INODE, None, None);
         wait_queue.map(|waiting| waiting.owner.number).collect()
+    }
+
+    /// Consumes a signal.
+    fn is_set(signal: &Notify) -> bool {
+        signal.notified().now_or_never().is_some()
+    }
+
+    fn woken(wait_queues: &WaitQueues) -> Vec<u64> {
+        let woken = wait_queues.waiting.values().filter(|one| is_set(&one.turn));
+        woken.map(|one| one.owner.number).collect()
+    }
+
+    fn lock_of(number: u64, kind: LockKind) -> LockHeld {
+        LockHeld {
+            owner: owner(number),
+            range: wish(number).range,
+            kind,
+            pid: 1,
+        }
+    }
+
+    #[test]
+    fn a_handover_wakes_only_the_next_of_two_thousand_waiters() {
+        let mut wait_queues = WaitQueues::default();
+        for number in 1..=2000 {
+            let joined = wait_queues.join(INODE, owner(number), wish(number));
+            joined.expect("not full");
+        }
+        for next in 1..5 {
+            wait_queues.review(INODE, vec![lock_of(next - 1, LockKind::Exclusive)]);
+            wait_queues.sweep(&[]);
+            assert_eq!(woken(&wait_queues), [0_u64; 0]);
+            wait_queues.review(INODE, Vec::new());
+            assert_eq!(woken(&wait_queues), [next]);
+            wait_queues.served(INODE, owner(next), &wish(next));
+        }
+        wait_queues.review(INODE, vec![lock_of(900, LockKind::Shared)]);
+        assert_eq!(woken(&wait_queues), [900], "an upgrade overtakes");
+    }
+
+    #[test]
+    fn a_sweep_wakes_waiting_holders_and_one_waiter_for_a_dormant_lock() {
+        let (mut wait_queues, other) = (WaitQueues::default(), InodeId(8));
+        for (inode, number) in [(INODE, 1), (INODE, 3), (other, 5), (other, 2)] {
+            let joined = wait_queues.join(inode, owner(number), wish(number));
+            joined.expect("not full");
+        }
+        wait_queues.review(INODE, vec![lock_of(2, LockKind::Exclusive)]);
+        wait_queues.sweep(&[]);
+        assert_eq!(woken(&wait_queues), [2]);
+        wait_queues.sweep(&[owner(2).session]);
+        assert_eq!(woken(&wait_queues), [1, 2]);
     }
 
     #[test]
@@ -280,35 +408,31 @@ mod tests {
         let second = wait_queues
             .join(INODE, owner(2), wish(2))
             .expect("not full");
-        assert_eq!(wait_queues.before(INODE, Some(second)).count(), 1);
+        assert_eq!(wait_queues.between(INODE, None, Some(second)).count(), 1);
         wait_queues.keep(first, at(10));
         wait_queues.lapse(at(11));
         assert_eq!(wait_queues.join(INODE, owner(1), wish(1)), Ok(first));
         wait_queues.lapse(at(100));
         assert_eq!(owners(&wait_queues), [1, 2], "a pending call never expires");
-        let mut news = wait_queues.news(INODE);
+        let signals = wait_queues.signals(second).expect("it waits");
+        assert!(is_set(&signals.change), "an arrival is reviewed");
         wait_queues.keep(first, at(100));
         wait_queues.lapse(at(102));
         assert_eq!(owners(&wait_queues), [2]);
-        assert!(
-            news.has_changed().expect("the queue exists"),
-            "those behind are woken"
-        );
+        assert!(is_set(&signals.change), "a departure is reviewed");
         let last = wait_queues
             .join(INODE, owner(1), wish(1))
             .expect("not full");
         assert!(last > second);
-        news.mark_unchanged();
         wait_queues.served(INODE, owner(2), &wish(2));
         assert_eq!(owners(&wait_queues), [1]);
-        assert!(news.has_changed().expect("the queue exists"));
+        assert!(is_set(&signals.turn), "the call of a removed place ends");
         wait_queues.end(SessionId(1));
         assert!(
             wait_queues.is_empty()
                 && wait_queues.wait_queues.is_empty()
                 && wait_queues.owners.is_empty()
         );
-        assert!(news.has_changed().is_err(), "an empty queue is removed");
     }
 
     #[test]
@@ -360,7 +484,7 @@ mod tests {
                 .join(INODE, owner(number), wish(number))
                 .expect("not full");
         }
-        let more = wait_queues.join(INODE, owner(5000), wish(5000));
+        let more = wait_queues.join(INODE, owner(99_999), wish(99_999));
         assert!(matches!(more, Err(FsError::NoLocks(_))), "{more:?}");
         assert_eq!(wait_queues.len(), QUEUE_MAX);
     }

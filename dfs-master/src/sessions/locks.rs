@@ -17,12 +17,10 @@ use dfs_proto::{
     session::{Event, LockHeld, LockOwner, LockWish},
 };
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// Maximum duration of one waiting call.
-const HANG: Duration = Duration::from_secs(10);
-/// Maximum interval between checks of whether the lock is free.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest and the longest duration of one waiting call.
+const HANG: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 /// Maximum wait for holders to release the locks of closed handles.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
 
@@ -49,26 +47,22 @@ impl Drop for Waiter<'_> {
     }
 }
 
-/// Waits until a lock would be granted; `false` when that took too long for one call.
+/// Waits until a lock would be granted; `false` when that took too long for a call with `time_left`.
 pub(crate) async fn wait(
     sessions: &Sessions,
     session: SessionId,
     inode: InodeId,
     wish: LockWish,
+    time_left: Duration,
 ) -> Result<bool, FsError> {
     locks::check_range(wish.range)?;
     let owner = LockOwner {
         session,
         number: wish.owner,
     };
-    let until = Instant::now() + HANG;
-    let (place, mut news) = {
-        let mut wait_queues = sessions.wait_queues.lock();
-        (
-            wait_queues.join(inode, owner, wish)?,
-            wait_queues.news(inode),
-        )
-    };
+    let place = sessions.wait_queues.lock().join(inode, owner, wish)?;
+    let hang = Duration::from_secs(time_left.as_secs()) / 2;
+    let until = Instant::now() + place.stagger(hang.clamp(HANG.0, HANG.1));
     let waiter = Waiter {
         sessions,
         place,
@@ -81,7 +75,10 @@ pub(crate) async fn wait(
             return Err(FsError::SessionEnded(session));
         }
         sessions.take_dormant_locks(inode, owner, &wish).await?;
-        news.borrow_and_update();
+        // The same owner may have taken the lock, or the session may have ended. A retry shows which.
+        let Some(signals) = sessions.wait_queues.lock().signals(place) else {
+            return Ok(false);
+        };
         match sessions.judge_lock((inode, owner), &wish, Some(place))? {
             Verdict::Free => {
                 waiter.keep();
@@ -90,17 +87,18 @@ pub(crate) async fn wait(
             Verdict::Deadlock => return Err(FsError::Deadlock),
             Verdict::Blocked => {}
         }
-        let soon = until.min(Instant::now() + POLL_INTERVAL);
-        match timeout_at(soon, news.changed()).await {
-            Ok(Ok(())) => {}
-            // Waits on other files also affect the verdict, and do not wake this queue.
-            Err(_) if Instant::now() < until => {}
-            // The queue is gone: the same owner took the lock, or the session ended. A retry shows
-            // which.
-            Ok(Err(_)) => return Ok(false),
-            Err(_) => {
-                waiter.keep();
-                return Ok(false);
+        loop {
+            tokio::select! {
+                biased;
+                () = signals.turn.notified() => break,
+                () = sleep_until(until) => {
+                    waiter.keep();
+                    return Ok(false);
+                }
+                () = signals.change.notified() => {
+                    let mut wait_queues = sessions.wait_queues.lock();
+                    wait_queues.review(inode, sessions.reader.locks(inode)?);
+                }
             }
         }
     }
@@ -175,6 +173,14 @@ pub(crate) async fn test(
 }
 
 impl Sessions {
+    /// Expires reserved places, and wakes the waiters that no change of their own queue would wake.
+    pub(crate) fn sweep_lock_queues(&self, now: Duration) {
+        let dormant = self.table.lock().dormant(now);
+        let mut wait_queues = self.wait_queues.lock();
+        wait_queues.lapse(now);
+        wait_queues.sweep(&dormant);
+    }
+
     /// Sends [`Event::LockContended`] and waits for the acknowledgement. Skips a holder whose lease
     /// has expired. The caller sets the deadline.
     async fn report_contention(&self, holder: SessionId, inode: InodeId) {

@@ -3,6 +3,7 @@
 use super::{
     codec::transport,
     handshake::ServiceKind,
+    serve::REQUESTS_MAX,
     transport::{Link, threads},
 };
 use crate::service::{
@@ -40,6 +41,15 @@ impl<C: Client> Client for Revised<C> {
     }
 }
 
+/// A session's link may use all that its listener serves, because each wait for a lock is a call.
+fn config(service: ServiceKind) -> tarpc::client::Config {
+    let mut config = tarpc::client::Config::default();
+    if service == ServiceKind::Master {
+        config.max_in_flight_requests = REQUESTS_MAX;
+    }
+    config
+}
+
 macro_rules! client {
     ($client:ident, $service:ident) => {
         impl Client for $client {
@@ -47,7 +57,7 @@ macro_rules! client {
 
             fn over(link: Link) -> Self {
                 let _entered = threads::runtime().map(tokio::runtime::Handle::enter);
-                let made = $client::new(tarpc::client::Config::default(), transport(link));
+                let made = $client::new(config(Self::SERVICE), transport(link));
                 // The codec has already logged the error, and every pending call receives it.
                 tokio::spawn(async { drop(made.dispatch.await) });
                 made.client

@@ -27,7 +27,7 @@ const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of pending handshakes and anonymous links together.
 const HANDSHAKES_MAX: usize = 1024;
 /// The maximum number of concurrent requests per link. Reading pauses at the limit.
-const REQUESTS_MAX: usize = 8192;
+pub(super) const REQUESTS_MAX: usize = 8192;
 /// The decoded requests of one link that wait for their service's thread.
 const DECODED_MAX: usize = 16;
 /// The delay after a failed accept.

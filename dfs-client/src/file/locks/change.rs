@@ -32,7 +32,7 @@ const UNLOCKS_WAIT: Duration = Duration::from_millis(500);
 /// Maximum retries of a lock whose conflicting holder may be releasing it.
 const REFUSED_MAX: u32 = 3;
 
-/// Retry interval for unlocking after a close.
+/// Retry interval for unlocking after a close, and for a waiter that the master has no place for.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl File {
@@ -137,6 +137,9 @@ impl File {
     pub(crate) async fn wait_for_lock(self: &Arc<Self>, wish: LockWish) -> Result<(), Error> {
         let _waits = Waits::of(self);
         loop {
+            // A slot lasts for one call, so that the waiters beyond the limits take turns.
+            let _of_file = self.locks.wait_slots.0.acquire().await;
+            let of_client = self.core.lock_waits.acquire().await;
             self.check_lost()?;
             // Use a separate task, because a cancelled change may still take effect.
             let file = self.clone();
@@ -161,6 +164,11 @@ impl File {
             {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
+                Err(Error::Refused(FsError::NoLocks(_))) => {
+                    drop(of_client);
+                    sleep(RETRY_INTERVAL).await;
+                    return Ok(());
+                }
                 // A waiter without locks continues in the next session.
                 Err(Error::SessionLost) => self.settled().await?,
                 Err(error) => return Err(error),

@@ -9,7 +9,10 @@ use crate::record::{Fact, FileJournal};
 use dfs_proto::{id::SessionId, session::LockWish};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::Instant,
+};
 
 /// The first and the longest interval between requests for a delegation, in locks. The interval
 /// doubles, because each request costs the other users of a shared file their caches.
@@ -18,6 +21,19 @@ const DELEGATION_EVERY: (u32, u32) = (8, 1024);
 /// The blocking requests after a conflict that join the queue without a first attempt. A refused
 /// attempt costs more than a needless wait, and a refusal is certain while others are queued.
 const QUEUED_AFTER_CONFLICT: u32 = 16;
+
+/// Maximum concurrent waits of one file at the master. The rest of the client's limit serves other files.
+const WAITS_MAX: usize = 4096;
+
+/// Limits the concurrent waits of one file.
+#[derive(Debug)]
+pub(super) struct WaitSlots(pub(super) Semaphore);
+
+impl Default for WaitSlots {
+    fn default() -> WaitSlots {
+        WaitSlots(Semaphore::new(WAITS_MAX))
+    }
+}
 
 /// The lock owners of a file.
 #[derive(Debug, Default)]
@@ -29,6 +45,7 @@ pub(crate) struct Locks {
     /// Lock order: after the file's state, or alone.
     pub(super) book: Mutex<Book>,
     left: Notify,
+    pub(super) wait_slots: WaitSlots,
     /// The file lost its data in a crash, and the master still has its locks (J4).
     pub(super) outlast_loss: AtomicBool,
     /// Another client has taken locks that were held here. The book retains them for a successor.

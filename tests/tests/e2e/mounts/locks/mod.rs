@@ -3,6 +3,7 @@
 //! The kernel treats a thread with its own descriptor table as a separate lock owner, like a
 //! process.
 
+mod crowds;
 mod delegated;
 mod kinds;
 
