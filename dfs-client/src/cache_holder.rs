@@ -12,7 +12,7 @@ pub trait CacheHolder: Send + Sync + fmt::Debug {
     /// Invalidates the recalled attributes and names; completes when no old value is served any
     /// more.
     ///
-    /// `places` holds the names of inodes of which only attributes changed. They must be looked up
+    /// `places` holds the names of inodes whose owner may change. They must be looked up
     /// again, so that no access is denied on stale ownership.
     fn forget(&self, recalls: Vec<Recall>, places: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()>;
 

@@ -152,6 +152,16 @@ pub(crate) fn is_asked_to_end(thread: u32) -> bool {
     pending(&status) & mask_of(&ENDING) != 0
 }
 
+/// Whether the kernel checks a user's permission to pass through a directory with the current request.
+///
+/// That request equals the one of stat(2), so only the waiting thread's kernel stack shows the difference.
+/// Only root can read it. Root itself passes every check.
+pub(crate) fn is_walking() -> bool {
+    let user = Program::current().filter(|program| program.uid != 0);
+    let stack = user.and_then(|program| procfs::read(program.id, "stack"));
+    stack.is_some_and(|stack| stack.contains("link_path_walk"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,9 +1,10 @@
 //! The root's newest known attributes, which answer while the master is silent.
 //!
 //! `df`, `umount` and `ls -l` of the mount point's parent read them, and must end in an outage. All
-//! other requests for the root wait, as in every directory.
+//! other requests for the root wait, as in every directory. That includes the permission check of a path
+//! through the root, because another mount may have changed its owner or mode.
 
-use crate::top;
+use crate::{caller, top};
 use bytes::Bytes;
 use dfs_client::{Dfs, Error, FoundAcl};
 use dfs_proto::{
@@ -145,6 +146,11 @@ impl Root {
         self.or_known(inode, work, known).await
     }
 
+    /// Whether a request about `inode` was answered from memory after this time.
+    pub(crate) fn has_recalled(&self, inode: InodeId, since: Instant) -> bool {
+        inode == top::get() && self.recalled.lock().is_some_and(|at| at > since)
+    }
+
     fn newest(&self) -> Attr {
         let mut attr = self.attr.lock();
         if let Some(known) = self.dfs.last_known(top::get()) {
@@ -184,6 +190,7 @@ impl Root {
             }
             // A master that renews the lease is only slow.
             if self.dfs.is_cut_off()
+                && !caller::is_walking()
                 && let Some(answer) = known(self.newest())
             {
                 *self.recalled.lock() = Some(Instant::now());

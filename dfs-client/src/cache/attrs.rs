@@ -528,8 +528,8 @@ impl Attrs {
         }
     }
 
-    /// Invalidates the recalled entries; the attributes remain for comparison only. If only
-    /// attributes changed, returns the name under which the cache holder knows the inode.
+    /// Invalidates the recalled entries; the attributes remain for comparison only. Returns the
+    /// cache holder's name for the inode if its owner may change, now or later without another recall.
     pub(crate) fn recall(&self, recall: &Recall) -> Option<(InodeId, Name)> {
         let number = self.lease.recall();
         self.recalls.note(recall.inode, number);
@@ -543,8 +543,7 @@ impl Attrs {
         let known = inodes.peek_mut(&recall.inode)?;
         known.stamp = None;
         known.parent = None;
-        let alone = !recall.content && !recall.whole && recall.names.is_empty();
-        known.granted.take_if(|_| alone)
+        (known.granted).take_if(|_| recall.whole || recall.names.is_empty())
     }
 
     /// Records a recall of the write lease on a file that is not open yet.

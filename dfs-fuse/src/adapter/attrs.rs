@@ -6,7 +6,7 @@ use super::{
     squash::Need,
 };
 use crate::{
-    attr,
+    attr, caller,
     forget::{Asks, Invalidator},
     metrics::Verb,
     replier::AttrReply,
@@ -18,7 +18,8 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
 };
-use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
+use fuser::{Errno, FileHandle, INodeNo, ReplyAttr, Request};
+use tokio::time::Instant;
 
 impl Adapter {
     /// Answers getattr or statx, from the cache if possible. `for_size` says that a read or a seek asks.
@@ -50,6 +51,8 @@ impl Adapter {
                 None => return self.answers.metrics.hit(asked),
             }
         }
+        let ownership = |attr: &Attr| (attr.uid, attr.gid, attr.mode);
+        let before = self.dfs.last_known(asked.inode).as_ref().map(ownership);
         let (root, follower) = (self.root.clone(), self.follower.clone());
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let work = async move {
@@ -72,9 +75,16 @@ impl Adapter {
             }
             Ok(attr)
         };
-        let replier = self.replier.clone();
+        let (replier, root, since) = (self.replier.clone(), self.root.clone(), Instant::now());
         self.answers.later(asked, reply, work, move |reply, attr| {
-            replier.looked_up(reply, attr);
+            // The kernel would discard the reply, and check the former owner. ESTALE restarts the path.
+            let restarts = before.is_some_and(|before| before != ownership(&attr))
+                && (looking.is_overtaken() || root.has_recalled(asked.inode, since))
+                && caller::is_walking();
+            match restarts {
+                true => reply.refuse(Errno::ESTALE),
+                false => replier.looked_up(reply, attr),
+            }
             drop(looking);
         });
     }

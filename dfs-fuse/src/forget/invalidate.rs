@@ -59,8 +59,8 @@ const ATTRIBUTES_ONLY: i64 = -1;
 const NAME_WAIT: Duration = Duration::from_secs(1);
 const NAMES_WAIT: Duration = Duration::from_secs(5);
 
-/// [`NAME_WAIT`] while this mount changes another directory. A rename that waits for that one holds
-/// its other directory without a request.
+/// [`NAME_WAIT`] for a write, and while this mount changes another directory. A rename that waits for
+/// that one holds its other directory without a request.
 const CHANGING_WAIT: Duration = Duration::from_millis(50);
 
 /// Interval between checks whether a directory is held.
@@ -421,7 +421,8 @@ impl Shared {
         }
         // Force a lookup, because the kernel checks a setattr against its cached owner.
         (places.iter()).for_each(|(parent, name)| names(*parent, vec![name.clone()]));
-        let within = match self.held.lock().is_empty() {
+        let are_writes = recalls.iter().all(|recall| recall.content);
+        let within = match self.held.lock().is_empty() && !are_writes {
             true => NAME_WAIT,
             false => CHANGING_WAIT,
         };

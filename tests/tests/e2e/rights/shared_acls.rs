@@ -1,6 +1,6 @@
 //! Tests that ACL and owner changes take effect immediately on other mounts, despite kernel caches.
 
-use dfs_tests::{cluster::Cluster, kernel, shell};
+use dfs_tests::{cluster::Cluster, kernel, logs, shell, wait};
 use std::{
     fs::{self, Permissions},
     os::fd::AsRawFd,
@@ -141,6 +141,58 @@ mod as_root {
             let left = fs::metadata(file(&here)).expect("is there");
             assert_eq!(left.mode() & 0o777, 0o600, "round {round}");
         }
+        cluster.end();
+    }
+
+    /// A write, and a burst of entries, end the other mount's lease before the chown.
+    #[test]
+    fn a_new_owner_can_chmod_at_once_after_any_earlier_change() {
+        let (cluster, [here, there]) = two_mounts();
+        fs::write(here.join("file"), "some").expect("written");
+        fs::create_dir(here.join("dir")).expect("made");
+        for name in ["file", "dir"] {
+            let (ours, theirs) = (here.join(name), there.join(name));
+            for round in 0..5 {
+                chown(&ours, Some(0), None).expect("taken");
+                assert_eq!(fs::metadata(&theirs).expect("is there").uid(), 0);
+                match name {
+                    "file" => fs::write(&ours, "more").expect("written"),
+                    _ => (0..70).for_each(|entry| {
+                        fs::create_dir(ours.join(format!("{round}-{entry}"))).expect("made");
+                    }),
+                }
+                chown(&ours, Some(STRANGER), None).expect("given");
+                let closed = Permissions::from_mode(0o700);
+                kernel::as_user(STRANGER, || fs::set_permissions(&theirs, closed))
+                    .unwrap_or_else(|error| panic!("{name}, round {round}: {error}"));
+            }
+        }
+        cluster.end();
+    }
+
+    #[test]
+    fn a_path_through_the_root_meets_its_new_owner_after_an_outage() {
+        let (mut cluster, [here, there]) = two_mounts();
+        cluster.announce(&[logs::MASTER_DOWN, logs::MINION_DOWN].concat());
+        let former = STRANGER + 1;
+        chown(&here, Some(former), None).expect("given");
+        fs::set_permissions(&here, Permissions::from_mode(0o700)).expect("set");
+        assert_eq!(fs::metadata(&there).expect("is there").uid(), former);
+        chown(&here, Some(STRANGER), None).expect("given");
+        shell::ok(&format!("sync {here:?}"));
+        cluster.master.kill();
+        let [new, old] = [STRANGER, former].map(|user| {
+            let path = there.join(user.to_string());
+            thread::spawn(move || kernel::as_user(user, || fs::write(path, "some")))
+        });
+        // These return once the mount answers from memory.
+        let as_user = format!("setpriv --reuid={STRANGER} --clear-groups");
+        shell::ok(&format!("{as_user} sh -c 'df {there:?}; ls -ld {there:?}'"));
+        wait::last(std::time::Duration::from_secs(1));
+        cluster.start_master();
+        new.join().expect("ends").expect("the owner creates");
+        let refused = old.join().expect("ends").expect_err("is a stranger now");
+        assert_eq!(refused.raw_os_error(), Some(libc::EACCES));
         cluster.end();
     }
 
