@@ -61,11 +61,11 @@ impl Requester {
         self.uid == Some(0)
     }
 
-    /// Whether the caller is the owner or root. Capabilities do not count, because a user namespace grants them.
+    /// Whether the caller is the owner. Capabilities do not count, because a user namespace grants them.
     pub(super) fn owns(self, attr: &Attr, is_squashed: bool) -> bool {
         match is_squashed {
             true => attr.uid == User::NOBODY,
-            false => self.is_root() || self.uid == Some(attr.uid),
+            false => self.uid == Some(attr.uid),
         }
     }
 

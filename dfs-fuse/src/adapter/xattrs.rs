@@ -1,7 +1,8 @@
 //! Extended attribute requests other than ACLs, and statfs.
 //!
 //! The kernel checks no permission for most names below `system.`. The mount therefore sets only valid names,
-//! and shows a stored [`XattrClass::Unchecked`] one only to its owner and root.
+//! and lets only the owner and root use a stored [`XattrClass::Unchecked`] one. Only the owner's listing has
+//! invalid names, because root's `rsync -X` of a home would fail to set them.
 
 use super::requester::Requester;
 use super::shared::{Adapter, STATFS_BLOCK_BYTES, asked, done};
@@ -104,7 +105,9 @@ impl Adapter {
         let (caller, squash) = (Requester::of(request), self.squash());
         let work = async move {
             let attr = root.getattr(asked.inode).await?;
-            if attr.xattrs == attr.acls.count() || !caller.owns(&attr, squash.applies()) {
+            let is_privileged = caller.is_root() && !squash.applies();
+            let may = is_privileged || caller.owns(&attr, squash.applies());
+            if !may || attr.xattrs == attr.acls.count() {
                 return Ok(None);
             }
             squash.check(asked.inode, Need::Xattr(&name)).await?;
@@ -215,11 +218,11 @@ impl Adapter {
         let (caller, is_squashed) = (Requester::of(request), self.squash().applies());
         let work = async move {
             let mut names = root.listxattr(asked.inode).await?;
-            let is_checked = |name: &Bytes| XattrClass::of(name) != XattrClass::Unchecked;
-            if !names.iter().all(is_checked)
+            let is_valid = |name: &Bytes| XattrClass::of(name) == XattrClass::Valid;
+            if !names.iter().all(is_valid)
                 && !caller.owns(&root.getattr(asked.inode).await?, is_squashed)
             {
-                names.retain(is_checked);
+                names.retain(is_valid);
             }
             Ok(names)
         };

@@ -14,7 +14,7 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     name::Name,
-    service::{NAME_CACHED, PastAnswer, PastQuery},
+    service::{NAME_CACHED, PastAnswer, PastQuery, User},
 };
 use fuser::{Errno, Generation, INodeNo, ReplyEntry, ReplyXattr};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -212,9 +212,12 @@ impl Past {
             self.is_whole(),
         );
         let visitor = Visitor::current();
-        let is_owner = crate::ids::user(visitor.uid) == attr.uid
-            || visitor.is_root() && !self.dfs.squashes_root();
-        if !is_owner && name.map(XattrClass::of) == Some(XattrClass::Unchecked) {
+        let is_owner = match visitor.is_root() && self.dfs.squashes_root() {
+            true => attr.uid == User::NOBODY,
+            false => attr.uid == crate::ids::user(visitor.uid),
+        };
+        let may = is_owner || visitor.is_root() && !self.dfs.squashes_root();
+        if !may && name.map(XattrClass::of) == Some(XattrClass::Unchecked) {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let is_absent = match (name, acl) {

@@ -146,8 +146,7 @@ mod as_root {
             );
         }
         kernel::as_user(STRANGER, || {
-            assert_eq!(names(file), ["user."]);
-            assert!(names(past).is_empty());
+            assert!(names(file).is_empty() && names(past).is_empty());
             for name in &stored[..2] {
                 let get = |path| errno(kernel::xattr(path, name.as_ref()));
                 let remove = errno(kernel::remove_xattr(file, name));
@@ -156,7 +155,7 @@ mod as_root {
         });
         let (dfs, master) = (dfs_tests::process::binary("dfs"), cluster.address());
         shell::ok(&format!(
-            "cd {top:?}; cp -a file copy; {dfs:?} get -a file ../got; {dfs:?} put -a file put
+            "cd {top:?}; cp -a file copy; rsync -aX file synced; {dfs:?} get -a file ../got; {dfs:?} put -a file put
             {dfs:?} rm file; {dfs:?} undo /file --master {master}"
         ));
         kernel::as_user(OWNER, || {
