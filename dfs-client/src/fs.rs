@@ -414,6 +414,7 @@ impl Dfs {
         let attr = held.attr();
         // Without a lease, another client's write would not invalidate the pages.
         let keep_cache = reopened.keep_pages && held.file.is_leased();
+        held.file.note_open(keep_cache);
         Ok(Opened {
             file: held,
             attr,

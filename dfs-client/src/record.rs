@@ -8,8 +8,9 @@ use dfs_proto::{
     block::Copies,
     id::{FilesystemId, InodeId, SessionId},
     name::Name,
-    session::{LockWish, batch::Deferred},
+    session::{LockWish, batch::Deferred, late::Stamp},
     time::Timestamp,
+    view::Layout,
 };
 use serde::{Deserialize, Serialize, Serializer};
 use std::{borrow::Cow, time::Duration};
@@ -159,6 +160,20 @@ pub(crate) struct Written<'a> {
 
 impl Topic for Written<'_> {
     const LETTER: u8 = b'w';
+}
+
+/// The content from which the kernel has read a file's pages. Only a handover writes it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PageOrigins {
+    /// The file of all pages. It has no `mtime` if some are older.
+    pub(crate) stamp: Stamp,
+    pub(crate) layouts: Vec<Layout>,
+    /// The bytes that lie over the layouts, oldest first.
+    pub(crate) bytes: Vec<(u64, Bytes)>,
+}
+
+impl Topic for PageOrigins {
+    const LETTER: u8 = b'g';
 }
 
 /// Gives the encoding of a sequence, without a call for each byte.

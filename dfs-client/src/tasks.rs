@@ -259,7 +259,7 @@ async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)
     let files = table.all();
     files.iter().for_each(|file| file.claim_is_over());
     // Under tokio's budget, each poll of all files would advance only 128 of them.
-    unconstrained(join_all(files.iter().map(|file| file.commit_all()))).await;
+    unconstrained(join_all(files.iter().map(|file| file.commit_for_recall()))).await;
     core.master.committed(session, last).await;
 }
 

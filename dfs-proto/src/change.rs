@@ -177,6 +177,7 @@ pub enum CommitBytes {
         extents: Vec<Extent>,
         /// Set if the file was inline: the data version at which the client read the inline bytes.
         /// The extents include those bytes, and the commit is conditional on the version.
+        /// Pages of a mapping set it only for that condition.
         from_inline: Option<u64>,
     },
 }

@@ -106,6 +106,51 @@ impl Extents {
         }
     }
 
+    /// Like [`Extents::learn`], but replaces no cached part.
+    pub(crate) fn fill(&mut self, layout: &Layout, version: Option<&Attr>) {
+        let (start, end) = (layout.from, layout.until);
+        for part in self.parts(FileRange { start, end }) {
+            if let Part::Unknown(gap) = part {
+                let mut part = layout.clone();
+                (part.from, part.until) = (gap.start, gap.end);
+                self.learn(part, version);
+            }
+        }
+    }
+
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.known.is_empty()
+    }
+
+    /// Returns the number of cached extents.
+    pub(crate) fn count(&self) -> usize {
+        self.by_offset.len()
+    }
+
+    /// Returns the cached parts of `range` in the form that [`Extents::learn`] takes.
+    pub(crate) fn layouts(&self, range: FileRange) -> Vec<Layout> {
+        let parts = self.parts(range);
+        let runs = parts.split(|part| matches!(part, Part::Unknown(_)));
+        let layout = |run: &[Part]| {
+            let (from, until) = (run.first()?.range().start, run.last()?.range().end);
+            let stored = run.iter().filter_map(|part| self.at(part.range().start));
+            let (extents, places): (_, BTreeMap<_, _>) = stored
+                .map(|(extent, place)| (extent, (place.block, place)))
+                .unzip();
+            let blocks = places
+                .into_values()
+                .map(|place| BlockPlace::clone(place))
+                .collect();
+            Some(Layout {
+                extents,
+                blocks,
+                from,
+                until,
+            })
+        };
+        runs.filter_map(layout).collect()
+    }
+
     fn insert(&mut self, extent: Extent, place: Arc<BlockPlace>, tag: Option<Tag>) {
         self.by_offset
             .insert(extent.file_offset, Located { extent, place, tag });
@@ -147,6 +192,13 @@ impl Extents {
         let used: HashSet<BlockId> = self.by_offset.values().map(|e| e.extent.block).collect();
         self.places.retain(|block, _| used.contains(block));
         range
+    }
+
+    /// Evicts a range.
+    pub(crate) fn forget(&mut self, range: FileRange) {
+        self.clear(range);
+        self.mark_unknown(range);
+        self.dense = FileRange::default();
     }
 
     /// Truncates to `size`; the rest reads as zeros.
@@ -216,10 +268,10 @@ impl Extents {
         Part::Hole(FileRange { start: at, end })
     }
 
-    /// Whether the whole range of `layout` is cached.
-    pub(crate) fn covers(&self, layout: &Layout) -> bool {
-        self.known_until(layout.from)
-            .is_some_and(|end| end >= layout.until)
+    /// Whether the whole `range` is cached.
+    pub(crate) fn covers(&self, range: FileRange) -> bool {
+        self.known_until(range.start)
+            .is_some_and(|end| end >= range.end)
     }
 
     fn known_until(&self, at: u64) -> Option<u64> {

@@ -1,6 +1,7 @@
 //! Commits replicated writes at the master, one change at a time and in write order (D7).
 
 use super::{
+    merge::{Conflicts, Proposed},
     quota::is_quota,
     state::{Batch, Buffered, Committed, Content, File, Stage, State},
 };
@@ -16,9 +17,10 @@ use dfs_proto::{
     error::FsError,
     extent::Extent,
     id::BlockId,
+    time::Timestamp,
     view::EXTENTS_PER_COMMIT_MAX,
 };
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -55,20 +57,11 @@ impl Proposal {
                 Some(place) => known.put(*extent, place),
                 // Formerly inline data may be in a block that no batch uses.
                 None => {
-                    committed.stale = true;
+                    committed.doubt();
                     return;
                 }
             }
         }
-    }
-}
-
-/// Ends the record of an unanswered commit, also if its caller is cancelled.
-struct Proposed<'a>(&'a File);
-
-impl Drop for Proposed<'_> {
-    fn drop(&mut self) {
-        self.0.state.lock().proposed = None;
     }
 }
 
@@ -78,7 +71,7 @@ enum Next {
     Nothing,
     /// Propose this commit.
     Propose(Proposal),
-    /// The content may have changed: refresh it before proposing inline data.
+    /// The content may have changed: check it before proposing inline data or pages of a mapping.
     Ask,
     /// This batch can no longer be inline: send it to minions.
     Send(u64),
@@ -99,11 +92,10 @@ impl File {
     /// Like [`File::commit`], with the lane already held. If `durable`, the master syncs its log.
     /// Returns whether anything was committed.
     pub(super) async fn commit_held(self: &Arc<Self>, durable: bool) -> Result<bool, Error> {
-        let until = Instant::now() + self.core.settings.operation_timeout;
-        let mut moved: Option<(Sent, u64)> = None;
-        let mut synced_first: Vec<(BlockId, u32)> = Vec::new();
-        let mut any = false;
-        let mut over_quota = None;
+        let deadline = || Instant::now() + self.core.settings.operation_timeout;
+        let (mut until, mut conflicts) = (deadline(), Conflicts::default());
+        let (mut moved, mut synced_first) = (None::<(Sent, u64)>, Vec::new());
+        let (mut any, mut over_quota) = (false, None);
         // A proposal depends on where the master has the content.
         let drained = self
             .core
@@ -115,13 +107,13 @@ impl File {
             self.settled().await?;
             let (next, round) = {
                 let state = self.state.lock();
-                (state.next(moved.as_ref()), state.round)
+                (state.next(moved.as_ref(), self.core.now()), state.round)
             };
             let proposal = match next {
                 Next::Nothing => return over_quota.map_or(Ok(any), Err),
                 Next::Propose(proposal) => proposal,
                 Next::Ask => {
-                    let asked = self.refresh().await;
+                    let asked = self.catch_up(&mut conflicts, until).boxed().await;
                     self.or_drop_batches(asked, None)?;
                     continue;
                 }
@@ -146,10 +138,7 @@ impl File {
                 .propose((&proposal, round), &synced_first, durable)
                 .await;
             match outcome {
-                Ok(()) => {
-                    any = true;
-                    moved = None;
-                }
+                Ok(()) => (any, moved, until, conflicts.count) = (true, None, deadline(), 0),
                 Err(_) if round != self.core.master.backlog.round() => moved = None,
                 Err(error) if is_quota(&error) => {
                     // Writes that do not grow the file proceed.
@@ -236,8 +225,7 @@ impl File {
         };
         let session = self.session();
         self.note_committing(&proposal.commit, proposal.upto);
-        self.state.lock().proposed = Some((Instant::now(), proposal.upto));
-        let proposed = Proposed(self);
+        let proposed = Proposed::begin(self, proposal.upto);
         let reply = self.core.master.change_in((&session, round), &change).await;
         drop(proposed);
         let Reply { source, answer, .. } = reply?;
@@ -276,6 +264,7 @@ impl File {
 
         if state.committed.is_next(attr) && !proposal.exceeds(attr.size) {
             proposal.apply(&mut state.committed, &done);
+            state.origins.confirmed_at = self.core.now();
         } else if attr.data_version > base {
             // Another client also changed the file.
             state.committed.doubt();
@@ -322,7 +311,7 @@ impl File {
             }
             FsError::ContentMoved { .. } => {
                 sleep(Duration::from_millis(1)).await;
-                self.refresh().await.map(drop)
+                self.view_batches().boxed().await
             }
             FsError::BlockSealed { block, .. } | FsError::NotYourBlock(block) => {
                 self.core.blocks.seal_soon(block);
@@ -373,7 +362,10 @@ impl File {
 }
 
 impl State {
-    fn next(&self, moved: Option<&(Sent, u64)>) -> Next {
+    fn next(&self, moved: Option<&(Sent, u64)>, now: Duration) -> Next {
+        if self.doubt(now).is_some() {
+            return Next::Ask;
+        }
         let Some(front) = self.buffer.batches().front() else {
             return Next::Nothing;
         };
@@ -429,6 +421,10 @@ impl State {
         if ready.is_empty() {
             return Next::Nothing;
         }
+        if ready.iter().any(|batch| !batch.pages.is_empty()) {
+            // No lease covers pages, so the master must refuse them after any other change.
+            from_inline = Some(self.committed.attr.data_version);
+        }
         let bytes = CommitBytes::Extents {
             extents: extents.clone(),
             from_inline,
@@ -439,7 +435,11 @@ impl State {
     fn proposal(&self, batches: &[&Batch], bytes: CommitBytes, extents: Vec<Extent>) -> Proposal {
         let mut blocks: Vec<BlockId> = extents.iter().map(|e| e.block).collect();
         blocks.dedup();
-        let mtime = batches.iter().map(|b| b.mtime).max();
+        let mut mtime = batches.iter().map(|b| b.mtime).max();
+        if mtime == Some(self.committed.attr.ctime) && batches.iter().any(|b| !b.pages.is_empty()) {
+            // Other clients take equal times for a compaction. The master advances them for an earlier one (N7).
+            mtime = Some(Timestamp::EPOCH);
+        }
         Proposal {
             upto: batches.last().map_or(0, |b| b.number),
             commit: FileCommit {

@@ -1,10 +1,6 @@
 //! copy_file_range: clones extents where possible, and otherwise copies a minimum of data.
 
-use super::{
-    load::Use,
-    quota::ignore_quota_error,
-    state::{Committed, File},
-};
+use super::{load::Use, quota::ignore_quota_error, state::File};
 use crate::{error::Error, link::Reply, write::OTHERS_SYNC};
 use dfs_proto::{
     change::{Change, Changed},
@@ -88,7 +84,7 @@ impl File {
         loop {
             let turn = self.in_order().await?;
             let changed = turn.change(change.clone()).await;
-            let cloned = changed.and_then(|(reply, _lane)| self.cloned(reply));
+            let cloned = changed.and_then(|(reply, _lane)| self.cloned(reply, part.at));
             drop(turn);
             match cloned {
                 Err(Error::Refused(FsError::SyncFirst(blocks))) if Instant::now() < until => {
@@ -101,7 +97,7 @@ impl File {
     }
 
     /// Applies the reply to a clone. The caller holds the lane.
-    fn cloned(&self, Reply { source, answer, .. }: Reply<Changed>) -> Result<u64, Error> {
+    fn cloned(&self, Reply { source, answer, .. }: Reply<Changed>, at: u64) -> Result<u64, Error> {
         let Changed::Cloned {
             attr,
             bytes,
@@ -110,7 +106,9 @@ impl File {
         else {
             return Err(Error::Unfitting("to CloneRange".to_owned()));
         };
-        self.changed((&attr, true), source, Committed::doubt);
+        self.changed((&attr, true), source, |committed| {
+            committed.doubt_range(FileRange::of(at, bytes))
+        });
         self.state.lock().durability.add_unsynced(unsynced);
         Ok(bytes)
     }

@@ -149,7 +149,7 @@ impl State {
     fn can_defer(&self, file: &Attr, is_ready: bool) -> bool {
         let (buffer, committed) = (&self.buffer, &self.committed);
         let is_current = !committed.stale && committed.attr.data_version == file.data_version;
-        let is_alone = buffer.batches().is_empty() && !buffer.is_empty();
+        let is_alone = buffer.batches().is_empty() && !buffer.is_empty() && !buffer.is_outdated();
         let stays_inline = self.size() <= u64::from(INLINE_BYTES_MAX);
         // `sed -i` changes the owner, which commits, before it writes the rest.
         let has_head = file.data_version == 1

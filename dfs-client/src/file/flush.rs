@@ -6,7 +6,7 @@
 use super::state::{Buffered, File, Mapping, State};
 use crate::{error::Error, write::Charge};
 use dfs_host::task;
-use dfs_proto::time::Timestamp;
+use dfs_proto::{extent::FileRange, time::Timestamp};
 use futures::future::join_all;
 use std::sync::Arc;
 
@@ -33,9 +33,25 @@ impl File {
         Some(gap)
     }
 
+    /// Records the kind of a write that is about to enter the buffer.
+    fn note_write(self: &Arc<Self>, state: &mut State, range: FileRange, claimed: bool) {
+        if claimed {
+            state.buffered = Buffered::Claimed;
+            state.buffer.note_claimed(range);
+            state.pages.note_buffered(range);
+        } else {
+            if state.buffer.is_empty() {
+                state.buffered = Buffered::Pages;
+                self.confirm_soon(state, range);
+            }
+            state.buffer.note_pages(range, &state.origins);
+        }
+        state.origins.renew(range);
+    }
+
     /// Buffers a write and returns its offset. Returns `None` if `claimed` is set and the write
-    /// lease is missing, or if earlier writes are in the backlog. The caller has reserved dirty-byte budget;
-    /// this releases any unused part.
+    /// lease is missing, if earlier writes are in the backlog, or if pages would replace a pending write.
+    /// The caller has reserved dirty-byte budget; this releases any unused part.
     pub(crate) fn put(
         self: &Arc<Self>,
         offset: Option<u64>,
@@ -50,6 +66,13 @@ impl File {
         if state.errors.is_lost()
             || state.is_collected
             || claimed && (!state.may_write() || self.is_late(&state) || state.overhangs())
+            || !claimed
+                && offset.is_some_and(|at| {
+                    state
+                        .pages
+                        .overwritten(FileRange::of(at, data.len() as u64))
+                        .is_some()
+                })
         {
             let lost = state.errors.is_lost();
             drop(state);
@@ -82,11 +105,11 @@ impl File {
             data = inside;
         }
         let is_first = state.buffer.is_empty();
-        if claimed {
-            state.buffered = Buffered::Claimed;
-        } else if is_first {
-            state.buffered = Buffered::Pages;
-        }
+        self.note_write(
+            &mut state,
+            FileRange::of(offset, data.len() as u64),
+            claimed,
+        );
         let buffer = &mut state.buffer;
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();
@@ -117,6 +140,7 @@ impl File {
     /// Starts write-back once the file's dirty data has aged.
     pub(crate) fn aged(self: &Arc<Self>) {
         self.state.lock().buffer.stop_aging();
+        self.review_origins();
         if self.is_unsent() {
             self.kick();
         }

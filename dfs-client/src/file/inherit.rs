@@ -6,8 +6,9 @@ use crate::{
     error::Error,
     file::core::Core,
     link::Session,
-    record::{Fact, Record, Written},
+    record::{Fact, PageOrigins, Record, Written},
 };
+use dfs_host::journal::Recorded;
 use dfs_proto::{
     attr::Attr,
     view::{Content, Layout, View},
@@ -64,13 +65,29 @@ impl File {
         });
     }
 
+    /// Records the origins of the kernel's pages for a handover. Other clients may commit during it.
+    pub(crate) fn record_origins(&self) -> Option<Recorded> {
+        let (state, journal) = (self.state.lock(), &self.core.master.journal);
+        if !state.has_mapped_pages() || state.has_write_lease() || journal.is_crowded() {
+            return None;
+        }
+        Some(journal.write(&state.origins.record(&state.committed)))
+    }
+
     /// Takes the state on which the dirty pages in the kernel build.
-    pub(crate) fn inherit_base(&self, base: &Base) {
+    pub(crate) fn inherit_base(&self, base: &Base, origins: Option<&PageOrigins>) {
         let mut state = self.state.lock();
         state.base.writer = base.writer;
-        if self.is_late(&state) {
+        let is_late = self.is_late(&state);
+        if is_late {
             state.base.clone_from(base);
         }
+        let origins = origins.filter(|_| !is_late);
+        let stamp = origins.map_or(base.stamp, |origins| origins.stamp);
+        // A stamp without a time says that the predecessor had outdated pages.
+        let is_outdated =
+            stamp.mtime.is_none() || !is_late && !stamp.has_content(&state.committed.attr);
+        state.inherit_origins(origins, is_outdated);
         if self.core.master.backlog.affects(self.inode) {
             (state.base.head, state.base.is_small) = Default::default();
         }
@@ -87,6 +104,7 @@ impl File {
         let file = File::new(core.clone(), session.clone(), View { attr, content }, index);
         let mut state = file.state.lock();
         state.committed.doubt();
+        state.origins.has_pages = true;
         for fact in facts {
             match fact {
                 Fact::Handle {

@@ -132,7 +132,7 @@ impl File {
         let was_collected = std::mem::take(&mut state.is_collected);
         state.lease.end();
         (state.committed.index, state.committed.stale) = (0, true);
-        state.committed.learn(view, index);
+        state.learn(view, index, &self.core);
         let in_log = state.committed.content.is_in_log();
         state.durability.note_fetched(index, in_log);
         (state.session, state.round, state.base.stamp.committing) = (session, round, None);
@@ -163,6 +163,9 @@ impl State {
             return Vec::new();
         }
         let (segments, mtime, kill_privileges) = self.buffer.copy();
-        self.base.entries(segments, mtime, kill_privileges)
+        let mut base = self.base.clone();
+        // The master would apply outdated pages whole, so it must set them aside.
+        base.stamp.version.take_if(|_| self.buffer.is_outdated());
+        base.entries(segments, mtime, kill_privileges)
     }
 }

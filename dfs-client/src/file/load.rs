@@ -1,6 +1,6 @@
 //! The read path: plans a file range, then takes its data from memory or from minions.
 
-use super::state::{Content, File, State};
+use super::state::{Content, File, Mapping, State};
 use crate::{
     cache::{Extents, Part},
     error::Error,
@@ -80,7 +80,11 @@ impl File {
         if !self.is_current() {
             return None;
         }
-        let plan = self.state.lock().plan(range, &self.core.fetcher).ok()?;
+        let plan = self
+            .state
+            .lock()
+            .plan_for(how, range, &self.core.fetcher)
+            .ok()?;
         let is_small = range.len() <= u64::from(LOAN_READ_BYTES_MAX);
         let may_borrow = is_small && plan.spans.len() <= BORROWED_SPANS_MAX;
         let at_hand = |span: &Span| match &span.source {
@@ -191,8 +195,8 @@ impl File {
                 self.refresh_for(range).await?;
             }
             let plan = {
-                let state = self.state.lock();
-                let mut plan = state.plan(range, &self.core.fetcher);
+                let mut state = self.state.lock();
+                let mut plan = state.plan_for(how, range, &self.core.fetcher);
                 if let Err(Unplanned::Unknown(from)) = plan
                     && asks
                     && from > range.start
@@ -200,7 +204,7 @@ impl File {
                     // The range has more extents than one reply holds, and the file may change
                     // before the next.
                     range.end = from;
-                    plan = state.plan(range, &self.core.fetcher);
+                    plan = state.plan_for(how, range, &self.core.fetcher);
                 }
                 plan
             };
@@ -277,7 +281,7 @@ impl File {
 
     /// Like [`File::refresh`], and fetches the layout of `part` in the same reply. With concurrent
     /// writers, only a single reply is consistent.
-    async fn refresh_for(&self, part: FileRange) -> Result<bool, Error> {
+    pub(super) async fn refresh_for(&self, part: FileRange) -> Result<bool, Error> {
         let reply = self.core.master.view(self.inode, part).await?;
         let Reply { source, answer, .. } = reply;
         let now = self.core.now();
@@ -310,9 +314,12 @@ impl File {
         if answer.until <= from || answer.from > from {
             return Err(Error::Unfitting("to locate: nothing is located".to_owned()));
         }
+        // A later version must not replace the extents that mapped pages came from.
+        let has_origins = state.mapping != Mapping::Impossible && !state.has_write_lease();
         let committed = &mut state.committed;
         let version = is_leased.then_some(&committed.attr);
         match &mut committed.content {
+            Content::Extents(extents) if has_origins => extents.fill(&answer, version),
             Content::Extents(extents) => extents.learn(answer, version),
             Content::Inline(_) => committed.stale = true,
         }
@@ -393,6 +400,20 @@ impl State {
 
     fn admit(&mut self, range: FileRange, recalls: u64) -> bool {
         self.may_admit(range) && self.pages.admit(range, recalls)
+    }
+
+    /// Like [`State::plan`]. The last plan of a read that fills pages is their origin.
+    fn plan_for(
+        &mut self,
+        how: Use,
+        range: FileRange,
+        fetcher: &Fetcher,
+    ) -> Result<Plan, Unplanned> {
+        let plan = self.plan(range, fetcher)?;
+        if how == Use::Kept {
+            self.origins.renew(range);
+        }
+        Ok(plan)
     }
 
     /// Plans a read of `range`, clipped to the file size.

@@ -3,7 +3,7 @@
 //! All handles of an inode share one [`File`]. Reads layer dirty data over in-flight data over
 //! committed data. A mutex, the *lane*, serialises the commits. Other changes follow the earlier ones (D7).
 //!
-//! On the write path, each module calls only later ones: `sync`, `flush`, `commit`, `send`, `state`.
+//! On the write path, each module calls only later ones: `sync`, `flush`, `commit`, `merge`, `send`, `state`.
 
 pub(crate) mod acquire;
 mod commit;
@@ -17,6 +17,7 @@ mod late;
 mod lease;
 mod load;
 mod locks;
+mod merge;
 mod past;
 pub(crate) mod predict;
 pub(crate) mod progress;

@@ -54,6 +54,9 @@ impl File {
                     committed.content.punch(done);
                 }
             });
+            if mode != RangeMode::Extend {
+                self.state.lock().origins.renew(done);
+            }
             if until >= rest.end {
                 return Ok(());
             }
@@ -77,6 +80,9 @@ impl File {
     ) {
         let mut state = self.state.lock();
         let base = state.committed.attr.data_version;
+        if attr.data_version > base + u64::from(moves) && !state.has_write_lease() {
+            state.outdate_pages();
+        }
         if moves && state.committed.is_next(attr) {
             follow(&mut state.committed);
         } else if attr.data_version != base {

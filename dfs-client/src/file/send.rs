@@ -145,6 +145,14 @@ impl File {
     /// Discards a batch.
     pub(super) fn drop_batch(&self, number: u64) {
         let mut state = self.state.lock();
+        if state
+            .buffer
+            .batch(number)
+            .is_some_and(|batch| batch.is_outdated() || batch.is_merged)
+        {
+            // Later pages build on this batch, and lack the same changes.
+            state.outdate_pages();
+        }
         let Some(gone) = state.buffer.remove(number) else {
             return;
         };

@@ -4,7 +4,7 @@
 
 use super::{
     quota::ignore_quota_error,
-    state::{File, Mapping},
+    state::{ALL, File, Mapping},
 };
 use crate::{
     error::Error,
@@ -13,6 +13,7 @@ use crate::{
 use dfs_proto::{
     attr::{Attr, SetAttr},
     change::{Change, Changed},
+    extent::FileRange,
     view::View,
 };
 use std::sync::Arc;
@@ -92,6 +93,12 @@ impl File {
                 committed.content.resize(size);
             }
         });
+        if let Some(size) = resized {
+            self.state
+                .lock()
+                .origins
+                .renew(FileRange::of(size, u64::MAX));
+        }
         Ok(self.attr())
     }
 
@@ -115,6 +122,7 @@ impl File {
             return Err(Error::Unfitting("to Open".to_owned()));
         };
         self.learn(view.clone(), reply.source.index);
+        self.state.lock().origins.renew(ALL);
         self.note_truncated(reply.source.index);
         self.note_claim(reply.source, reply.writes);
         Ok((view, reply.source))

@@ -261,41 +261,49 @@ impl OpenFile {
         data: &[u8],
         kill_privileges: bool,
     ) -> Result<(), Error> {
-        for (at, part) in (offset..).step_by(PART_BYTES).zip(data.chunks(PART_BYTES)) {
-            let len = u32::try_from(part.len()).expect("at most 1 MiB");
-            let mut charge = match self.core.master.backlog.is_interrupted() {
-                true => None,
-                false => self.file.charge_mapped(at, len).await?,
-            };
-            loop {
-                self.file.delivered().await?;
-                // A recall must flush these pages anyway, so only memory limits them.
-                let is_starved = self.file.lacks_minions(Some(at), len);
-                let is_taken = !is_starved && self.core.try_room(len) || {
-                    self.core.pressed.notify_one();
-                    self.core.dirty.try_overdraw(len)
-                };
-                let room = async {
-                    self.file.admit(Some(at), len).await?;
-                    self.core.room(len).await
-                };
-                tokio::select! {
-                    biased;
-                    () = async {}, if is_taken => {}
-                    room = room => room?,
-                    // No room returns before the collection, which needs all pages.
-                    () = self.core.master.backlog.until(|backlog| backlog.is_interrupted()) => self.core.dirty.overdraw(len),
-                }
-                if self
-                    .file
-                    .put(Some(at), part, kill_privileges, false, &mut charge)?
-                    .is_some()
-                {
-                    break;
-                }
+        let (mut at, all) = (offset, FileRange::of(offset, data.len() as u64));
+        let index = |at: u64| usize::try_from(at - offset).expect("inside the data");
+        while at < all.end {
+            let (part, next) = self
+                .file
+                .writable_part(FileRange::of(at, PART_BYTES as u64).overlap(all));
+            let bytes = &data[index(part.start)..index(part.end)];
+            if bytes.is_empty() || self.put_pages(at, bytes, kill_privileges).await? {
+                at = next;
             }
         }
         Ok(())
+    }
+
+    /// Buffers at most [`PART_BYTES`] of pages. Returns `false` if the caller must try again.
+    async fn put_pages(&self, at: u64, part: &[u8], kill_privileges: bool) -> Result<bool, Error> {
+        let len = u32::try_from(part.len()).expect("at most 1 MiB");
+        let mut charge = match self.core.master.backlog.is_interrupted() {
+            true => None,
+            false => self.file.charge_mapped(at, len).await?,
+        };
+        self.file.delivered().await?;
+        // A recall must flush these pages anyway, so only memory limits them.
+        let is_starved = self.file.lacks_minions(Some(at), len);
+        let is_taken = !is_starved && self.core.try_room(len) || {
+            self.core.pressed.notify_one();
+            self.core.dirty.try_overdraw(len)
+        };
+        let room = async {
+            self.file.admit(Some(at), len).await?;
+            self.core.room(len).await
+        };
+        tokio::select! {
+            biased;
+            () = async {}, if is_taken => {}
+            room = room => room?,
+            // No room returns before the collection, which needs all pages.
+            () = self.core.master.backlog.until(|backlog| backlog.is_interrupted()) => self.core.dirty.overdraw(len),
+        }
+        let put = self
+            .file
+            .put(Some(at), part, kill_privileges, false, &mut charge)?;
+        Ok(put.is_some())
     }
 
     /// Like [`OpenFile::try_write`], but waits for buffer space and the write lease.

@@ -10,7 +10,9 @@ use crate::{
     fs::handle::OpenFile,
     link::Session,
     outbox::Entry,
-    record::{Author, Fact, FileId, Fingerprint, Record, Renaming, SessionRecord, Written},
+    record::{
+        Author, Fact, FileId, Fingerprint, PageOrigins, Record, Renaming, SessionRecord, Written,
+    },
     settings::Settings,
     tasks::{self, StaleCache},
 };
@@ -60,6 +62,7 @@ pub(super) struct Inheritance {
     folders: Vec<InodeId>,
     renames: Vec<Renaming>,
     bases: BTreeMap<InodeId, Base>,
+    origins: BTreeMap<InodeId, PageOrigins>,
     written: BTreeMap<InodeId, Vec<Written<'static>>>,
 }
 
@@ -107,6 +110,7 @@ impl Inheritance {
                 !base.stamp.commits_all,
             )
         });
+        let origins = journal.read::<PageOrigins>()?.into_iter();
         let mut all = Inheritance {
             session: session_in(journal)?,
             entries: entries
@@ -118,6 +122,7 @@ impl Inheritance {
                 .into_iter()
                 .map(|base| (base.stamp.inode, base))
                 .collect(),
+            origins: origins.map(|one| (one.stamp.inode, one)).collect(),
             folders: Vec::new(),
             renames: journal.read()?,
             files,
@@ -494,7 +499,7 @@ impl Successor {
             inheritance
                 .bases
                 .get(inode)
-                .inspect(|base| file.inherit_base(base));
+                .inspect(|base| file.inherit_base(base, inheritance.origins.get(inode)));
             for fact in facts {
                 let Fact::Handle { number, label, .. } = *fact else {
                     continue;

@@ -134,7 +134,8 @@ impl Plan {
 }
 
 impl Span {
-    fn part(&self, range: FileRange) -> Option<Span> {
+    /// Returns the part of the span that is `range`, unless that is empty.
+    pub(crate) fn part(&self, range: FileRange) -> Option<Span> {
         if range.is_empty() {
             return None;
         }

@@ -70,7 +70,7 @@ impl File {
             }
             passes
         };
-        self.forget_bytes(passes, || {
+        let are_dropped = self.forget_bytes(passes, || {
             let session = self.session();
             if self.state.lock().pages.note_stuck() {
                 tracing::warn!(inode = %self.inode, "the kernel does not release a page; the leases will lapse");
@@ -83,7 +83,7 @@ impl File {
         .await;
         // The kernel writes back dirty mapped pages before invalidating them.
         self.commit_for_recall().await;
-        self.end_recall(changes, lease);
+        self.end_recall(changes, lease, are_dropped);
     }
 
     pub(crate) fn is_open_and_changing(&self) -> bool {
@@ -95,8 +95,11 @@ impl File {
         self.state.lock().pages.is_stuck()
     }
 
-    fn end_recall(&self, changes: bool, lease: Option<u64>) {
+    fn end_recall(&self, changes: bool, lease: Option<u64>, are_dropped: bool) {
         let mut state = self.state.lock();
+        if are_dropped && state.pages.is_invalidating() {
+            state.origins.clear();
+        }
         state.lease.end_recall(lease);
         state.pages.end_recall();
         state.committed.stale |= changes;
@@ -107,7 +110,7 @@ impl File {
 
     /// Like [`File::commit_all`], but may leave mapped pages to a task. No write lease covers them, so
     /// their commit waits for other clients, whose commit of another file may wait for this one (L3).
-    async fn commit_for_recall(self: &Arc<Self>) {
+    pub(crate) async fn commit_for_recall(self: &Arc<Self>) {
         let is_claimed = self.state.lock().buffered == Buffered::Claimed;
         if !self.is_unsent() || !self.may_be_mapped() || is_claimed {
             self.commit_all().await;
@@ -175,7 +178,7 @@ impl File {
         if !is_complete {
             tracing::warn!(inode = %self.inode, "the kernel does not release a page; reads may be stale");
         }
-        self.end_recall(false, None);
+        self.end_recall(false, None, is_complete);
         is_complete
     }
 
@@ -188,17 +191,21 @@ impl File {
         self.await_reads().await;
         self.core.cache_holder.settle(self.inode).await;
         self.state.lock().pages.part_waiting();
+        let mut is_complete = true;
         loop {
             let Some(range) = self.state.lock().pages.next_range(self.core.now()) else {
-                return true;
+                return is_complete;
             };
             let (since, mut progress) = (Instant::now(), Progress::new(&self.core, self.writes()));
             let mut blocked = self.core.cache_holder.forget_pages(self.inode, range);
             while let Some(by_read) = blocked.next().await {
                 if self.state.lock().pages.skip_reads(self.core.now())
                     || !by_read && self.state.lock().pages.skip_waiting()
-                    || !by_read && passes()
                 {
+                    break;
+                }
+                if !by_read && passes() {
+                    is_complete = false;
                     break;
                 }
                 if since.elapsed() > YIELD_WAIT {

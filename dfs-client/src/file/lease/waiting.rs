@@ -46,6 +46,19 @@ impl File {
         Waiting { file, number }
     }
 
+    /// Returns the first part of `range` whose pages may be written back, and the offset of the rest.
+    pub(crate) fn writable_part(&self, range: FileRange) -> (FileRange, u64) {
+        let omitted = self.state.lock().pages.overwritten(range);
+        let omitted = omitted.unwrap_or(FileRange::of(range.end, 0));
+        (
+            FileRange {
+                end: omitted.start,
+                ..range
+            },
+            omitted.end,
+        )
+    }
+
     /// Records that the kernel reads the pages of `range`.
     pub(crate) fn note_read(&self, range: FileRange) {
         self.state.lock().pages.note_read(range, self.core.now());

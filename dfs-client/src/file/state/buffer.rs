@@ -1,6 +1,10 @@
 //! A file's uncommitted writes: dirty data, and the batches in flight to minions and the master.
 
-use super::committed::Committed;
+use super::{
+    committed::Committed,
+    origins::{Former, Origin, Origins, Pages},
+    range_map::gaps,
+};
 use crate::{
     read::Plan,
     write::{Buffers, Charge, Dirty, Sent},
@@ -45,12 +49,20 @@ pub(crate) struct Batch {
     pub(crate) charges: Vec<Charge>,
     /// The writes in the journal, oldest first.
     pub(crate) records: Vec<Recorded>,
+    pub(crate) pages: Pages,
+    /// The segments include bytes of another client, which the records lack.
+    pub(crate) is_merged: bool,
 }
 
 impl Batch {
     fn end(&self) -> u64 {
         let ends = self.segments.iter().map(|(at, b)| at + b.len() as u64);
         ends.max().unwrap_or(0)
+    }
+
+    /// Whether it has pages that may lack a change of another client.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.pages.iter().any(|(_, origin)| origin.is_some())
     }
 
     /// Returns the location of the data, once it is replicated.
@@ -74,6 +86,7 @@ impl Batch {
             bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
             !bytes.is_empty()
         });
+        self.pages.remove(FileRange::of(size, u64::MAX));
         self.bytes = self.segments.iter().map(|(_, b)| b.len() as u64).sum();
         if let Stage::Sent(sent) = &mut self.stage {
             let kept = FileRange {
@@ -102,6 +115,7 @@ pub(crate) struct Put {
 #[derive(Debug)]
 pub(crate) struct WriteBuffer {
     dirty: Dirty,
+    dirty_pages: Pages,
     dirty_mtime: Timestamp,
     /// Since the last write, a caller has seen a later time than that write's.
     has_shown_later: bool,
@@ -124,6 +138,7 @@ impl WriteBuffer {
     pub(crate) fn new(buffers: Arc<Buffers>, mtime: Timestamp, in_flight_max: u64) -> WriteBuffer {
         WriteBuffer {
             dirty: Dirty::new(buffers),
+            dirty_pages: Pages::default(),
             dirty_mtime: mtime,
             has_shown_later: false,
             kill_privileges: false,
@@ -253,6 +268,57 @@ impl WriteBuffer {
         charge.add_to(&mut self.charges);
     }
 
+    /// Records that `range` is about to be written back from a mapping with these `origins`. A page that
+    /// replaces dirty data builds on it, and so inherits its origin.
+    pub(crate) fn note_pages(&mut self, range: FileRange, origins: &Origins) {
+        let dirty = self.dirty.overlapping(range);
+        for gap in gaps(
+            range,
+            dirty.map(|(at, bytes)| FileRange::of(at, bytes.len() as u64)),
+        ) {
+            origins.add_to(&mut self.dirty_pages, gap);
+        }
+    }
+
+    /// Records that a write is about to replace `range`. All its bytes count as changed.
+    pub(crate) fn note_claimed(&mut self, range: FileRange) {
+        self.dirty_pages.remove(range);
+    }
+
+    fn pages(&self) -> impl Iterator<Item = &Pages> {
+        self.batches
+            .iter()
+            .map(|batch| &batch.pages)
+            .chain([&self.dirty_pages])
+    }
+
+    pub(crate) fn has_pages(&self) -> bool {
+        self.pages().any(|pages| !pages.is_empty())
+    }
+
+    /// As [`Batch::is_outdated`], for all uncommitted data.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.pages()
+            .flat_map(Pages::iter)
+            .any(|(_, origin)| origin.is_some())
+    }
+
+    /// Makes `former` the origin of all pages that are not outdated already. It has this buffer's writes.
+    pub(super) fn outdate(&mut self, former: &Arc<Former>) {
+        let batches = self
+            .batches
+            .iter_mut()
+            .map(|batch| (&mut batch.pages, batch.segments.len()));
+        let mut writes = 0;
+        for (pages, segments) in batches.chain([(&mut self.dirty_pages, 0)]) {
+            for origin in pages.values_mut() {
+                let former = former.clone();
+                origin.get_or_insert(Origin { former, writes });
+            }
+            writes += segments;
+        }
+    }
+
     /// Adds a write to the dirty data.
     pub(crate) fn put(
         &mut self,
@@ -313,7 +379,13 @@ impl WriteBuffer {
         let small = self.batches.is_empty() && committed.content.inlined(size, &segments).is_some();
         let mut kill_privileges = std::mem::take(&mut self.kill_privileges);
         let mut numbers = Vec::new();
+        let all_pages = std::mem::take(&mut self.dirty_pages);
         for segments in part(segments) {
+            let mut pages = Pages::default();
+            for (at, bytes) in &segments {
+                let inside = all_pages.within(FileRange::of(*at, bytes.len() as u64));
+                inside.for_each(|(range, origin)| pages.insert(range, origin.clone()));
+            }
             self.next_batch += 1;
             numbers.push(self.next_batch);
             self.batches.push_back(Batch {
@@ -326,6 +398,8 @@ impl WriteBuffer {
                 writes: self.writes,
                 charges: Vec::new(),
                 records: Vec::new(),
+                pages,
+                is_merged: false,
             });
         }
         let charges = std::mem::take(&mut self.charges);
@@ -398,6 +472,7 @@ impl WriteBuffer {
             self.batches.iter_mut().for_each(|b| b.cut(size));
             self.batches.retain(|b| !b.segments.is_empty());
             dirty = self.dirty.cut(size);
+            self.dirty_pages.remove(FileRange::of(size, u64::MAX));
         } else {
             self.batches.retain(|b| b.number > upto);
         }

@@ -1,7 +1,13 @@
 //! The cached copy of a file's committed attributes and content. Ignores outdated replies. Pure.
 
 use super::content::Content;
-use dfs_proto::{attr::Attr, view::View};
+use crate::cache::Extents;
+use dfs_proto::{attr::Attr, extent::FileRange, time::Timestamp, view::View};
+use std::time::Duration;
+
+/// Writes that were buffered at one time may arrive in several commits, which then leave equal times.
+/// An older time is no longer expected again.
+const SAME_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The file as the master last reported it.
 #[derive(Debug)]
@@ -36,7 +42,15 @@ impl Committed {
 
     /// Whether exactly one change of data separates the cached content from `attr`.
     pub(crate) fn is_next(&self, attr: &Attr) -> bool {
-        attr.data_version == self.attr.data_version + 1 && !self.stale
+        attr.data_version == self.attr.data_version + 1 && !self.content.is_unknown()
+    }
+
+    /// Whether `attr` may follow a write that the cached content lacks. A compaction changes no time.
+    pub(crate) fn is_overtaken(&self, attr: &Attr, index: u64, now: Timestamp) -> bool {
+        let is_compacted = (attr.mtime, attr.ctime) == (self.attr.mtime, self.attr.ctime)
+            && attr.mtime.after(SAME_TIME_MAX) < now
+            && !self.content.is_in_log();
+        !self.is_older(attr, index) && attr.data_version != self.attr.data_version && !is_compacted
     }
 
     /// Replaces the attributes, unless `attr` is older.
@@ -70,7 +84,7 @@ impl Committed {
     }
 
     /// Applies the master's view. Returns whether it replaced the content.
-    pub(crate) fn learn(&mut self, view: View, index: u64) -> bool {
+    pub(crate) fn learn(&mut self, view: View, index: u64, renews: bool) -> bool {
         if self.is_older(&view.attr, index) {
             return false;
         }
@@ -78,7 +92,7 @@ impl Committed {
             *self = Committed::new(view, index);
             return true;
         }
-        self.content.learn(view.content, &view.attr);
+        self.content.learn(view.content, &view.attr, renews);
         self.attr = view.attr;
         self.index = index;
         false
@@ -87,6 +101,19 @@ impl Committed {
     /// Invalidates the content, so that the next read refreshes it.
     pub(crate) fn doubt(&mut self) {
         self.content = Content::unknown();
+        self.stale = true;
+    }
+
+    /// Like [`Committed::doubt`], but retains the extents outside `range`, which mapped pages may come from.
+    pub(crate) fn doubt_range(&mut self, range: FileRange) {
+        match &mut self.content {
+            Content::Extents(extents) => extents.forget(range),
+            Content::Inline(bytes) if bytes.is_empty() => {
+                self.content = Content::Extents(Extents::none());
+                return self.doubt_range(range);
+            }
+            Content::Inline(_) => self.content = Content::unknown(),
+        }
         self.stale = true;
     }
 

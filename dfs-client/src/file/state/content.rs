@@ -38,13 +38,30 @@ impl Content {
         }
     }
 
-    /// Adds more extents of the same data version.
-    pub(crate) fn learn(&mut self, more: view::Content, attr: &Attr) {
+    /// Adds more extents of the same data version. If it `renews`, cached ones get their latest places.
+    pub(crate) fn learn(&mut self, more: view::Content, attr: &Attr, renews: bool) {
         if let (Content::Extents(known), view::Content::Extents(layout)) = (self, more)
-            && !known.covers(&layout)
+            && (renews
+                || !known.covers(FileRange {
+                    start: layout.from,
+                    end: layout.until,
+                }))
         {
             known.learn(layout, Some(attr));
         }
+    }
+
+    /// Whether the bytes of `range` or their locations are cached.
+    pub(crate) fn covers(&self, range: FileRange) -> bool {
+        match self {
+            Content::Inline(_) => true,
+            Content::Extents(extents) => extents.covers(range),
+        }
+    }
+
+    /// Whether nothing is cached, not even whether the data is inline.
+    pub(crate) fn is_unknown(&self) -> bool {
+        matches!(self, Content::Extents(extents) if extents.is_unknown())
     }
 
     /// Whether all data is at the master, and none on minions.

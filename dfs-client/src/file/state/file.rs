@@ -7,6 +7,7 @@ use super::{
     durability::Durability,
     errors::Errors,
     mapping::{Buffered, Mapping},
+    origins::{ALL, Former, Origins},
     pages::KernelPages,
     write_lease::WriteLease,
 };
@@ -19,7 +20,7 @@ use crate::{
         locks::Locks,
     },
     link::{Session, Source, Wait},
-    record::{FileId, FileJournal},
+    record::{FileId, FileJournal, PageOrigins},
     write::{Account, Share},
 };
 use bytes::Bytes;
@@ -48,6 +49,7 @@ pub(in crate::file) struct State {
     pub(in crate::file) durability: Durability,
     pub(in crate::file) lease: WriteLease,
     pub(in crate::file) pages: KernelPages,
+    pub(in crate::file) origins: Origins,
     pub(in crate::file) errors: Errors,
     /// Follows `committed` until the file is late. The journal has it while bytes may build on it.
     pub(in crate::file) base: Base,
@@ -126,6 +128,7 @@ impl File {
             durability,
             lease: WriteLease::default(),
             pages: KernelPages::default(),
+            origins: Origins::default(),
             errors: Errors::new(journal.clone()),
             is_collected: false,
             mapping: Mapping::Impossible,
@@ -135,6 +138,7 @@ impl File {
             unsent: None,
         };
         state.follow_committed();
+        state.origins.confirmed_at = core.now();
         File {
             inode: state.committed.attr.inode,
             generation: core.attrs.reused.generation(state.committed.attr.inode),
@@ -284,7 +288,7 @@ impl File {
             return;
         }
         let mut state = self.state.lock();
-        if !state.is_collected && state.committed.learn(view, index) {
+        if !state.is_collected && state.learn(view, index, &self.core) {
             let in_log = state.committed.content.is_in_log();
             state.durability.note_fetched(index, in_log);
             state.pages.note_fetched();
@@ -333,9 +337,12 @@ impl File {
         let is_needed =
             !state.errors.is_lost() && (state.records_writes || !state.buffer.is_empty());
         state.base_record = match is_needed {
-            true => self.core.master.journal.write(&state.base),
+            true => self.core.master.journal.write(&state.recorded_base()),
             false => Recorded::default(),
         };
+        if (state.origins.has_outdated() || state.lacks_layout()) && state.buffer.start_aging() {
+            self.core.note_dirty(self.inode);
+        }
     }
 
     /// Records a possible loss if committed bytes of an ended session are not known to be synced.
@@ -480,6 +487,71 @@ impl State {
             && attr.size <= u64::from(INLINE_BYTES_MAX)
             && (base.is_small || base.stamp.committing.is_none());
         base.policy = attr.policy;
+    }
+
+    /// Returns the base for a successor, which lacks the origins and so can merge nothing.
+    fn recorded_base(&self) -> Base {
+        let mut base = self.base.clone();
+        let is_merged = self.buffer.batches().iter().any(|batch| batch.is_merged);
+        base.stamp
+            .version
+            .take_if(|_| is_merged || self.buffer.is_outdated());
+        base.stamp.mtime.take_if(|_| self.origins.has_outdated());
+        base
+    }
+
+    /// Whether a mapping may have dirty pages in the kernel now.
+    pub(in crate::file) fn has_mapped_pages(&self) -> bool {
+        self.origins.has_pages && self.mapping != Mapping::Impossible
+    }
+
+    /// Whether another client could replace extents that pages came from and that are not cached.
+    pub(in crate::file) fn lacks_layout(&self) -> bool {
+        self.origins.lacks_layout
+            && self.has_mapped_pages()
+            && !self.has_write_lease()
+            && !self.committed.content.covers(ALL)
+    }
+
+    /// Retains the present view as the origin of all pages, before it changes without the kernel.
+    pub(in crate::file) fn outdate_pages(&mut self) {
+        if self.has_mapped_pages() || self.buffer.has_pages() {
+            let former = self.origins.retain(&self.committed, self.buffer.copy().0);
+            self.buffer.outdate(&former);
+            self.origins.outdate(former);
+        }
+        self.origins.era += 1;
+    }
+
+    /// Takes the predecessor's origins. Without its record, they are unknown.
+    pub(in crate::file) fn inherit_origins(
+        &mut self,
+        record: Option<&PageOrigins>,
+        is_outdated: bool,
+    ) {
+        let former = Former::of(record);
+        match is_outdated || !former.writes.is_empty() {
+            true => self.origins.outdate(Arc::new(former)),
+            false => self.committed.content = former.content,
+        }
+        self.origins.era += 1;
+    }
+
+    /// Applies the master's view. Returns whether it replaced the content.
+    pub(in crate::file) fn learn(&mut self, view: View, index: u64, core: &Core) -> bool {
+        if self
+            .committed
+            .is_overtaken(&view.attr, index, core.master.now())
+            && !self.has_write_lease()
+        {
+            self.outdate_pages();
+        }
+        self.origins.confirmed_at = core.now();
+        // An origin must stay readable, so its replicas and its capability must be recent.
+        let is_replaced = self.committed.learn(view, index, self.buffer.has_pages());
+        self.origins.lacks_layout |=
+            is_replaced && self.origins.has_pages && !self.origins.has_outdated();
+        is_replaced
     }
 
     /// Removes the journal's mark if no uncommitted data is left.

@@ -17,6 +17,8 @@ pub(super) struct Write {
     pub(super) range: FileRange,
     /// The write's last page has been read since the write arrived.
     pub(super) read: bool,
+    /// Its bytes have entered the buffer.
+    pub(super) is_buffered: bool,
 }
 
 impl Write {
@@ -62,6 +64,7 @@ mod tests {
             number: 1,
             range: of(100, 5000),
             read: false,
+            is_buffered: false,
         };
         write.note_read(of(0, 4096));
         assert!(!write.read);

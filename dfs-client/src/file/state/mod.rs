@@ -2,7 +2,7 @@
 //!
 //! A write needs the `write_lease` and enters the `buffer`. Its commit moves it to `committed`, and
 //! `durability` tracks it until it is synced. `errors` records failures on that path. `pages` tracks
-//! the kernel's page cache for recalls. `file` holds all parts under one mutex.
+//! the kernel's page cache for recalls, and `origins` its content for merges. `file` holds all parts under one mutex.
 
 mod buffer;
 mod committed;
@@ -13,7 +13,9 @@ mod file;
 mod held;
 mod invalidation;
 mod mapping;
+mod origins;
 mod pages;
+mod range_map;
 mod write_lease;
 
 pub(super) use buffer::{Batch, Stage};
@@ -22,3 +24,4 @@ pub(super) use content::Content;
 pub(crate) use file::File;
 pub(super) use file::State;
 pub(super) use mapping::{Buffered, Mapping};
+pub(super) use origins::{ALL, Origin};

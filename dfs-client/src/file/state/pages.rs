@@ -81,8 +81,26 @@ impl KernelPages {
             number: self.waited,
             range,
             read: false,
+            is_buffered: false,
         });
         self.waited
+    }
+
+    /// Records that the bytes of `range` have entered the buffer.
+    pub(crate) fn note_buffered(&mut self, range: FileRange) {
+        for write in &mut self.waiting {
+            write.is_buffered |= write.range.overlap(range) == write.range;
+        }
+    }
+
+    /// Returns the first part of `range` that a write-back must omit, because a pending write has
+    /// buffered it. A page that was read again during that write lacks its bytes.
+    pub(crate) fn overwritten(&self, range: FileRange) -> Option<FileRange> {
+        let buffered = self.waiting.iter().filter(|write| write.is_buffered);
+        let parts = buffered.map(|write| write.range.overlap(range));
+        parts
+            .filter(|part| !part.is_empty())
+            .min_by_key(|part| part.start)
     }
 
     pub(crate) fn end_write(&mut self, number: u64) {

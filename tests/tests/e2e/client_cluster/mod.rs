@@ -9,6 +9,7 @@ mod faults;
 mod hot;
 mod late;
 mod locks;
+mod mapped;
 mod recalls;
 mod removers;
 mod sessions;

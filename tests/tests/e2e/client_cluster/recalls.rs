@@ -35,6 +35,8 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 struct Kernel {
     dirty: Mutex<Vec<(Arc<OpenFile>, u64)>>,
+    /// An invalidation waits for a write-back that another one has begun.
+    writing: Arc<tokio::sync::Mutex<()>>,
     is_locked: AtomicBool,
     is_truncating: AtomicBool,
 }
@@ -54,7 +56,9 @@ impl CacheHolder for Kernel {
         }
         let page = self.dirty.lock().pop();
         let is_blocked = page.is_some() || self.is_locked.load(SeqCst);
+        let writing = self.writing.clone();
         async move {
+            let _page = writing.lock().await;
             if is_blocked {
                 pass(SECOND).await;
             }
@@ -112,6 +116,7 @@ async fn call_beside_page(
     at: u64,
 ) {
     file.record_writes();
+    file.read_kept(at, 4096).await.unwrap();
     kernel.dirty.lock().push((file.clone(), at));
     kernel.is_truncating.store(call == "resize", SeqCst);
     let range = FileRange::of(40_000, 40_000);

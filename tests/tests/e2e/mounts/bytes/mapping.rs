@@ -1,6 +1,6 @@
 //! Tests coherence between shared memory mappings and writes on different mounts.
 
-use dfs_tests::{cluster::Cluster, kernel::Mapping, long, pattern, shell};
+use dfs_tests::{cluster::Cluster, kernel::Mapping, long, pattern, process, shell};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     fs::{self, File, OpenOptions},
@@ -108,6 +108,56 @@ fn a_mapping_shows_synced_writes_of_another_mount() {
 #[test]
 fn a_mapping_shows_unsynced_writes_of_another_mount() {
     change_and_verify(&WAYS);
+}
+
+#[test]
+fn mounts_that_store_to_one_page_lose_no_byte() {
+    let cluster = Cluster::with_mounts(3);
+    let folders: [_; 3] = cluster.paths();
+    for (name, len, old) in [
+        ("inline", 3000, 7),
+        ("hole", BYTES, 0),
+        ("blocks", BYTES, 7),
+    ] {
+        let mut wanted = vec![old; len];
+        fs::write(folders[0].join(name), &wanted[..len * usize::from(old > 0)])
+            .expect("is written");
+        let files = folders.each_ref().map(|folder| open(&folder.join(name)));
+        files[0].set_len(len as u64).expect("is resized");
+        let mut maps = files.each_ref().map(|file| {
+            assert_eq!(file.metadata().expect("has attributes").len(), len as u64);
+            Mapping::new(file, len).expect("maps")
+        });
+        for round in 0..6_u8 {
+            let turn = usize::from(round % 3);
+            // The write comes first, because its claim would recall the pages of the other mounts.
+            wanted[50 + turn] = 100 + round;
+            files[turn]
+                .write_all_at(&[100 + round], 50 + turn as u64)
+                .expect("writes");
+            for (rank, map) in maps.iter_mut().enumerate() {
+                for at in [rank, len - 1 - rank] {
+                    wanted[at] = 10 + round;
+                    map.write(at, &[10 + round]);
+                }
+            }
+            if round == 4 {
+                wanted[60] = 1;
+                files[0].write_all_at(&[1], 60).expect("writes");
+            } else if round == 5 {
+                let dfs = process::binary("dfs");
+                shell::ok(&format!("{dfs:?} reload {:?}", folders[1]));
+            }
+            (0..3).for_each(|rank| maps[(turn + rank) % 3].sync().expect("is synced"));
+            for folder in &folders {
+                assert!(
+                    fs::read(folder.join(name)).expect("reads") == wanted,
+                    "{name}, round {round}"
+                );
+            }
+        }
+    }
+    cluster.end();
 }
 
 /// A short reply alone implies only its own offset, which would spoil the reply to another reader.

@@ -1,0 +1,454 @@
+//! Prevents a mapped page from erasing the bytes that another client has written to it.
+//!
+//! The kernel writes back whole pages, and no lease covers them. Their commit is therefore conditional on
+//! the data version. After a refusal, the client compares the extents under each page with those of its
+//! origin (see `state/origins`). Where they differ, it fetches both contents, takes the file's present bytes
+//! wherever the program has changed nothing, and commits again. Without the origin, the stores fail.
+
+use super::{
+    load::{fetch_all, plan_of},
+    state::{ALL, Batch, Buffered, Content, File, Origin, Stage, State},
+};
+use crate::{
+    error::Error,
+    link::ask,
+    read::{Plan, Source, Span, Unread, gather},
+};
+use bytes::Bytes;
+use dfs_host::task;
+use dfs_proto::{error::FsError, extent::FileRange, id::BlockId};
+use futures::{
+    StreamExt,
+    future::{OptionFuture, join, join_all},
+};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
+
+/// How long a layout serves as an origin without a new view. It is well below the time for which the
+/// blocks of a compaction remain.
+const CONFIRMED_FOR: Duration = Duration::from_secs(3);
+
+/// The conflicts of one commit after which the client claims the write lease.
+const CONFLICTS_MAX: u32 = 2;
+
+/// The most ranges that a merge fetches at once.
+const FETCHES_MAX: usize = 32;
+
+/// The pause after a failed fetch, and the attempts if every replica lacks the data.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const ATTEMPTS_MAX: u32 = 3;
+/// The attempts to fetch an origin. The master no longer says where its replicas are, so no wait is sure to end.
+const ORIGIN_ATTEMPTS_MAX: u32 = 150;
+
+/// Records an unanswered commit, or a query for one, until it is dropped. A recall may pass it.
+pub(super) struct Proposed<'a>(&'a File);
+
+impl Proposed<'_> {
+    pub(super) fn begin(file: &File, upto: u64) -> Proposed<'_> {
+        file.state.lock().proposed = Some((Instant::now(), upto));
+        Proposed(file)
+    }
+}
+
+impl Drop for Proposed<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().proposed = None;
+    }
+}
+
+/// The setbacks of one commit.
+#[derive(Default)]
+pub(super) struct Conflicts {
+    pub(super) count: u32,
+    /// The data version of the last conflict, and the failed fetches since.
+    version: u64,
+    failures: u32,
+    claim: Option<JoinHandle<()>>,
+}
+
+/// The reason why replicated pages cannot be proposed yet.
+pub(super) enum Doubt {
+    /// The extents under this range are not cached, or may be gone.
+    Layout(FileRange),
+    /// The file has changed under the pages of this batch.
+    Outdated(u64),
+}
+
+/// A range under a page whose extents have changed.
+struct Difference {
+    /// `None` if the origin's extents were not cached.
+    old: Option<Span>,
+    new: Span,
+}
+
+/// The offset of a [`Difference`], its old bytes unless they are gone, and its new ones.
+type Fetched = (u64, Option<Bytes>, Bytes);
+
+impl File {
+    /// Records whether an open leaves the pages of earlier handles in the kernel.
+    pub(crate) fn note_open(&self, keeps_pages: bool) {
+        let mut state = self.state.lock();
+        if keeps_pages {
+            state.origins.lacks_layout |= !state.origins.has_pages;
+            state.origins.has_pages = true;
+        } else if state.handles == 1 {
+            state.origins.clear();
+        }
+    }
+
+    /// Fetches the extents under a page in the background, before another client replaces them.
+    pub(super) fn confirm_soon(self: &Arc<Self>, state: &State, range: FileRange) {
+        if state.doubts_layout(range, self.core.now()) && !self.is_late(state) {
+            let file = self.clone();
+            // The commit repeats a failed request.
+            task::spawn_on(&self.core.runtime, async move {
+                _ = file.refresh_for(range).await
+            });
+        }
+    }
+
+    /// Completes the layout of the kernel's pages, and invalidates outdated ones that no recall has.
+    pub(super) fn review_origins(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        let (era, locates) = (state.origins.era, state.lacks_layout());
+        let drops = state.origins.has_outdated() && !state.pages.is_invalidating();
+        if state.origins.is_dropping || state.handles == 0 || !locates && !drops {
+            return;
+        }
+        (state.origins.lacks_layout, state.origins.is_dropping) = (false, drops);
+        let (file, stopped) = (self.clone(), self.core.master.stopped.clone());
+        let work = stopped.run_until_cancelled_owned(async move {
+            if locates && let Err(error) = file.refresh_for(ALL).await {
+                tracing::debug!(inode = %file.inode, "no layout for cached pages: {error}");
+            }
+            if drops {
+                file.core
+                    .cache_holder
+                    .forget_pages(file.inode, ALL)
+                    .count()
+                    .await;
+                let mut state = file.state.lock();
+                state.origins.clear_before(era);
+                state.origins.is_dropping = false;
+                file.note_base(&mut state);
+            }
+        });
+        self.core.runtime.spawn(work);
+    }
+
+    /// Refreshes the file, with the layout from its first uncommitted page on.
+    pub(super) async fn view_batches(&self) -> Result<(), Error> {
+        let first = self
+            .state
+            .lock()
+            .buffer
+            .batches()
+            .front()
+            .and_then(|batch| batch.pages.iter().next().map(|(range, _)| range));
+        self.view(first.unwrap_or_default()).await
+    }
+
+    async fn view(&self, range: FileRange) -> Result<(), Error> {
+        let last = self
+            .state
+            .lock()
+            .buffer
+            .batches()
+            .back()
+            .map(|batch| batch.number);
+        // Like a commit, the query may wait for other clients (L3).
+        let _proposed = Proposed::begin(self, last.unwrap_or_default());
+        self.refresh_for(range).await.map(drop)
+    }
+
+    /// Takes one step towards a commit that builds on the master's version. The caller holds the lane.
+    pub(super) async fn catch_up(
+        self: &Arc<Self>,
+        conflicts: &mut Conflicts,
+        until: Instant,
+    ) -> Result<(), Error> {
+        let doubt = self.state.lock().doubt(self.core.now());
+        let number = match doubt {
+            None => return self.view_batches().await,
+            Some(Doubt::Layout(range)) => return self.view(range).await,
+            Some(Doubt::Outdated(number)) => number,
+        };
+        self.note_conflict(conflicts);
+        let (era, differences) = {
+            let state = self.state.lock();
+            (state.origins.era, state.differences(number))
+        };
+        let differences = match differences {
+            Ok(differences) => differences,
+            Err(unknown) => return self.view(unknown).await,
+        };
+        match self
+            .fetch_differences(&differences, conflicts.failures)
+            .await
+        {
+            Ok(fetched) => {
+                if self.merge((number, era), &fetched) {
+                    // Sync: an fsync that waits for the lane has already collected its blocks.
+                    self.send_batch(number, true).await;
+                }
+            }
+            Err((block, unread)) if unread.for_good && conflicts.failures >= ATTEMPTS_MAX => {
+                let error = Error::NoReplica {
+                    block,
+                    why: unread.why,
+                };
+                tracing::warn!(inode = %self.inode, "written bytes are lost: {error}");
+                self.record_dropped(&mut self.state.lock().errors, &error);
+                self.drop_batch(number);
+            }
+            Err(_) if Instant::now() >= until => {
+                return Err(self.gave_up("the bytes under a mapped page"));
+            }
+            Err(_) => {
+                conflicts.failures += 1;
+                sleep(RETRY_INTERVAL).await;
+                // Blocks move, and capabilities expire.
+                let start = differences.first().map_or(0, |one| one.new.range.start);
+                let end = differences.last().map_or(0, |one| one.new.range.end);
+                self.view(FileRange { start, end }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts a conflict. Each commit recalls the pages of other clients, whose commits come first, so
+    /// a busy mapping there would win for ever. The write lease keeps those clients out until this one has
+    /// committed. Nothing waits for the claim, because a recall may wait for the commit.
+    fn note_conflict(self: &Arc<Self>, conflicts: &mut Conflicts) {
+        let version = self.state.lock().committed.attr.data_version;
+        if std::mem::replace(&mut conflicts.version, version) == version {
+            return;
+        }
+        (conflicts.count, conflicts.failures) = (conflicts.count + 1, 0);
+        if conflicts.count >= CONFLICTS_MAX
+            && conflicts.claim.as_ref().is_none_or(JoinHandle::is_finished)
+        {
+            let (file, inode) = (self.clone(), self.inode);
+            conflicts.claim = Some(task::spawn_on(&self.core.runtime, async move {
+                let reply = ask!(file.core.master, "the write lease", claim(inode)).await;
+                if let Ok(Some(number)) = reply.map(|reply| reply.writes) {
+                    // The lease admits no write, but its recall must not wait for its arrival.
+                    file.state
+                        .lock()
+                        .lease
+                        .grant(number, file.core.now(), false);
+                    file.progress.notify_waiters();
+                }
+            }));
+        }
+    }
+
+    async fn fetch_differences(
+        &self,
+        differences: &[Difference],
+        failures: u32,
+    ) -> Result<Vec<Fetched>, (BlockId, Unread)> {
+        let mut fetched = Vec::new();
+        for some in differences.chunks(FETCHES_MAX) {
+            let both = some.iter().map(|Difference { old, new }| {
+                let old = OptionFuture::from(old.clone().map(|old| self.fetch_span(old)));
+                join(old, self.fetch_span(new.clone()))
+            });
+            for (one, (old, new)) in some.iter().zip(join_all(Vec::from_iter(both)).await) {
+                let old = match old {
+                    Some(Err((_, unread))) if unread.for_good && failures >= ATTEMPTS_MAX => None,
+                    Some(Err(_)) if failures >= ORIGIN_ATTEMPTS_MAX => None,
+                    old => old.transpose()?,
+                };
+                fetched.push((one.new.range.start, old, new?));
+            }
+        }
+        Ok(fetched)
+    }
+
+    async fn fetch_span(&self, span: Span) -> Result<Bytes, (BlockId, Unread)> {
+        let plan = Plan { spans: vec![span] };
+        fetch_all(&self.core.fetcher, &plan, false)
+            .await
+            .map(gather)
+    }
+
+    /// Merges the other clients' bytes into a batch, unless the file has changed again since `era`.
+    /// Returns whether the batch needs new extents.
+    fn merge(&self, (number, era): (u64, u64), fetched: &[Fetched]) -> bool {
+        let mut state = self.state.lock();
+        let (is_current, now) = (state.origins.era == era, state.committed.attr.data_version);
+        let Some(batch) = state.buffer.batch(number).filter(|_| is_current) else {
+            return false;
+        };
+        let (segments, is_lost) = merged(&batch.segments, fetched);
+        let is_changed = segments != batch.segments;
+        if is_lost {
+            let oldest = batch
+                .pages
+                .iter()
+                .filter_map(|(_, origin)| Some(origin.as_ref()?.former.version))
+                .min();
+            let (inode, expected) = (self.inode, oldest.unwrap_or_default());
+            tracing::warn!(%inode, "stores to a mapping are lost: another mount has changed the file, and the content that the mapping showed is gone");
+            self.record_dropped(
+                &mut state.errors,
+                &FsError::ContentMoved {
+                    inode,
+                    expected,
+                    now,
+                }
+                .into(),
+            );
+        }
+        if is_changed {
+            // The kernel's pages and later batches build on the bytes before the merge.
+            state.outdate_pages();
+        }
+        let batch = state.buffer.batch(number).expect("was just found");
+        batch.pages.values_mut().for_each(|origin| *origin = None);
+        let resends = is_changed && batch.sent().is_some();
+        if resends {
+            batch.stage = Stage::Sending;
+        }
+        (batch.segments, batch.is_merged) = (segments, batch.is_merged || is_changed);
+        self.record_base(&mut state);
+        drop(state);
+        if is_changed {
+            self.core.attrs.doubt_pages(self.inode);
+            self.core.cache_holder.forget_content(self.inode);
+        }
+        resends
+    }
+}
+
+impl State {
+    fn doubts_layout(&self, range: FileRange, now: Duration) -> bool {
+        let is_covered = self.committed.content.covers(range);
+        match self.has_write_lease() || self.buffered == Buffered::Claimed {
+            // No other client has pages. The content may still be inline, which a commit must know.
+            true => !is_covered && self.committed.stale,
+            false => !is_covered || now > self.origins.confirmed_at + CONFIRMED_FOR,
+        }
+    }
+
+    /// Returns the first doubt about the batches that could be proposed.
+    pub(super) fn doubt(&self, now: Duration) -> Option<Doubt> {
+        let batches = self.buffer.batches().iter();
+        let mut ready = batches.take_while(|batch| !matches!(batch.stage, Stage::Sending));
+        ready.find_map(|batch| {
+            let mut ranges = batch.pages.iter().map(|(range, _)| range);
+            match batch.is_outdated() {
+                true => Some(Doubt::Outdated(batch.number)),
+                false => ranges
+                    .find(|range| self.doubts_layout(*range, now))
+                    .map(Doubt::Layout),
+            }
+        })
+    }
+
+    /// Returns the changes under the outdated pages of a batch, or a range whose extents are not cached.
+    fn differences(&self, number: u64) -> Result<Vec<Difference>, FileRange> {
+        let batches = self.buffer.batches().iter();
+        let earlier = batches.clone().take_while(|batch| batch.number != number);
+        let writes = Vec::from_iter(earlier.flat_map(|batch| batch.segments.clone()));
+        let pages = batches
+            .filter(|batch| batch.number == number)
+            .flat_map(|batch: &Batch| batch.pages.iter());
+        let (content, size) = (&self.committed.content, self.committed.attr.size);
+        let mut differences = Vec::new();
+        for (range, origin) in pages {
+            let Some(Origin {
+                former,
+                writes: count,
+            }) = origin
+            else {
+                continue;
+            };
+            for new in spans((content, size), &writes, range).ok_or(range)? {
+                let then = (&former.content, former.size);
+                let Some(old) = spans(then, &former.writes[..*count], new.range) else {
+                    differences.push(Difference { old: None, new });
+                    continue;
+                };
+                differences.extend(old.into_iter().filter_map(|old| {
+                    let new = new
+                        .part(old.range)
+                        .filter(|new| !is_same(&old.source, &new.source))?;
+                    Some(Difference {
+                        old: Some(old),
+                        new,
+                    })
+                }));
+            }
+        }
+        Ok(differences)
+    }
+}
+
+/// Plans `range` of a file with uncommitted `writes`, if its extents are cached. Zeros follow the end.
+fn spans(
+    (content, size): (&Content, u64),
+    writes: &[(u64, Bytes)],
+    range: FileRange,
+) -> Option<Vec<Span>> {
+    let inside = range.overlap(FileRange::of(0, size));
+    let mut plan = plan_of(content, inside, false)
+        .ok()
+        .filter(|_| content.covers(range))?;
+    plan.push(range.overlap(FileRange::of(size, u64::MAX)), Source::Zeros);
+    for (at, bytes) in writes {
+        if !FileRange::of(*at, bytes.len() as u64)
+            .overlap(range)
+            .is_empty()
+        {
+            plan.paint(*at, bytes);
+        }
+    }
+    Some(plan.spans)
+}
+
+/// Whether two sources of one range certainly have the same bytes.
+fn is_same(one: &Source, other: &Source) -> bool {
+    match (one, other) {
+        (Source::Zeros, Source::Zeros) => true,
+        (Source::Bytes(one), Source::Bytes(other)) => one == other,
+        (
+            Source::Stored { place, offset, .. },
+            Source::Stored {
+                place: other,
+                offset: at,
+                ..
+            },
+        ) => (place.block, offset) == (other.block, at),
+        _ => false,
+    }
+}
+
+/// Returns `segments` with the new bytes wherever they have the old ones. Where those are gone, the new
+/// ones replace all bytes. The second value says that this may have dropped stores.
+fn merged(segments: &[(u64, Bytes)], fetched: &[Fetched]) -> (Vec<(u64, Bytes)>, bool) {
+    let (mut segments, mut is_lost) = (segments.to_vec(), false);
+    for (start, bytes) in &mut segments {
+        let from = fetched.partition_point(|(at, ..)| at < start);
+        let to = fetched.partition_point(|(at, ..)| *at < *start + bytes.len() as u64);
+        if from == to {
+            continue;
+        }
+        let mut copy = bytes.to_vec();
+        for (at, old, new) in &fetched[from..to] {
+            let skipped = usize::try_from(at - *start).expect("inside a segment");
+            for (index, (byte, new)) in copy[skipped..].iter_mut().zip(new).enumerate() {
+                if old.as_ref().is_none_or(|old| old[index] == *byte) {
+                    is_lost |= old.is_none() && byte != new;
+                    *byte = *new;
+                }
+            }
+        }
+        *bytes = copy.into();
+    }
+    (segments, is_lost)
+}

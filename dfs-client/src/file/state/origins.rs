@@ -1,0 +1,171 @@
+//! Remembers the content that each page of a mapping had before the program changed it. Pure.
+//!
+//! The kernel writes back whole pages, so only a comparison with that *origin* reveals the program's
+//! bytes. A page's origin is normally the file as this client sees it, and needs no record. Before that
+//! view changes without the kernel, the old one is retained. This copies a layout and fetches no data,
+//! because blocks are append-only.
+
+use super::{
+    committed::Committed,
+    content::Content,
+    range_map::{RangeMap, gaps},
+};
+use crate::{cache::Extents, record::PageOrigins};
+use bytes::Bytes;
+use dfs_proto::{extent::FileRange, session::late::Stamp};
+use std::{sync::Arc, time::Duration};
+
+/// A handover omits a larger layout, because programs wait meanwhile.
+const RECORDED_EXTENTS_MAX: usize = 1 << 16;
+
+/// The whole file.
+pub(crate) const ALL: FileRange = FileRange {
+    start: 0,
+    end: u64::MAX,
+};
+
+/// An earlier view of a file.
+#[derive(Debug)]
+pub(crate) struct Former {
+    /// The value of [`Origins::era`] until the view changed.
+    era: u64,
+    pub(crate) version: u64,
+    pub(crate) size: u64,
+    pub(crate) content: Content,
+    /// The uncommitted writes, oldest first.
+    pub(crate) writes: Vec<(u64, Bytes)>,
+}
+
+impl Former {
+    /// Returns the origins in a predecessor's record as one view.
+    pub(super) fn of(record: Option<&PageOrigins>) -> Former {
+        let mut extents = Extents::default();
+        for layout in record.iter().flat_map(|record| &record.layouts) {
+            extents.learn(layout.clone(), None);
+        }
+        Former {
+            era: 0,
+            version: record
+                .and_then(|record| record.stamp.version)
+                .unwrap_or_default(),
+            size: u64::MAX,
+            content: Content::Extents(extents),
+            writes: record
+                .map(|record| record.bytes.clone())
+                .unwrap_or_default(),
+        }
+    }
+}
+
+/// The origin of an outdated page: an earlier view, with the first so many of its writes.
+#[derive(Debug, Clone)]
+pub(crate) struct Origin {
+    pub(crate) former: Arc<Former>,
+    pub(crate) writes: usize,
+}
+
+/// The ranges of uncommitted data that came from a mapping, each with its origin if that is outdated.
+pub(crate) type Pages = RangeMap<Option<Origin>>;
+
+/// The origins of the pages in the kernel.
+#[derive(Debug, Default)]
+pub(crate) struct Origins {
+    outdated: RangeMap<Origin>,
+    /// The kernel may have pages.
+    pub(crate) has_pages: bool,
+    /// The number of times that the view has changed without the kernel.
+    pub(crate) era: u64,
+    /// The time at which the master last confirmed the layout. A compaction sends no recall.
+    pub(crate) confirmed_at: Duration,
+    /// The cached layout may lack the origins of pages that were read with an earlier one.
+    pub(crate) lacks_layout: bool,
+    /// A task is invalidating the outdated pages.
+    pub(crate) is_dropping: bool,
+}
+
+impl Origins {
+    pub(crate) fn has_outdated(&self) -> bool {
+        !self.outdated.is_empty()
+    }
+
+    /// Records that the kernel has the present bytes of `range`, after a read or a write.
+    pub(crate) fn renew(&mut self, range: FileRange) {
+        self.has_pages = true;
+        self.outdated.remove(range);
+    }
+
+    /// Records that the kernel has dropped all pages.
+    pub(crate) fn clear(&mut self) {
+        (self.outdated, self.has_pages) = Default::default();
+    }
+
+    /// Records that the kernel has dropped the pages that were outdated in `era`.
+    pub(crate) fn clear_before(&mut self, era: u64) {
+        self.outdated.retain(|origin| origin.former.era >= era);
+    }
+
+    /// Copies the present view.
+    pub(super) fn retain(&self, committed: &Committed, writes: Vec<(u64, Bytes)>) -> Arc<Former> {
+        Arc::new(Former {
+            era: self.era,
+            version: committed.attr.data_version,
+            size: committed.attr.size,
+            content: committed.content.clone(),
+            writes,
+        })
+    }
+
+    /// Makes `former` the origin of all pages that are not outdated already.
+    pub(super) fn outdate(&mut self, former: Arc<Former>) {
+        let writes = former.writes.len();
+        let origin = Origin { former, writes };
+        for gap in gaps(ALL, self.outdated.iter().map(|(range, _)| range)) {
+            self.outdated.insert(gap, origin.clone());
+        }
+    }
+
+    /// Returns the record for a successor. All writes are committed.
+    pub(crate) fn record(&self, committed: &Committed) -> PageOrigins {
+        let mut stamp = Stamp::of(&committed.attr);
+        stamp.mtime.take_if(|_| self.has_outdated());
+        let (mut layouts, mut bytes) = (Vec::new(), Vec::new());
+        let current = gaps(ALL, self.outdated.iter().map(|(range, _)| range));
+        let current = current
+            .into_iter()
+            .map(|range| (range, &committed.content, &[][..]));
+        let outdated = self
+            .outdated
+            .iter()
+            .map(|(range, Origin { former, .. })| (range, &former.content, &former.writes[..]));
+        for (range, content, writes) in current.chain(outdated) {
+            let mut head = None;
+            match content {
+                Content::Inline(inline) => {
+                    layouts.extend(Extents::none().layouts(range));
+                    head = Some((0, inline.clone()));
+                }
+                Content::Extents(extents) if extents.count() > RECORDED_EXTENTS_MAX => {}
+                Content::Extents(extents) => layouts.extend(extents.layouts(range)),
+            }
+            bytes.extend(head.iter().chain(writes).filter_map(|(at, all)| {
+                let part = FileRange::of(*at, all.len() as u64).overlap(range);
+                let index = |offset: u64| usize::try_from(offset - at).expect("inside the bytes");
+                (!part.is_empty())
+                    .then(|| (part.start, all.slice(index(part.start)..index(part.end))))
+            }));
+        }
+        PageOrigins {
+            stamp,
+            layouts,
+            bytes,
+        }
+    }
+
+    /// Adds `range` to `pages`, with its origins.
+    pub(super) fn add_to(&self, pages: &mut Pages, range: FileRange) {
+        pages.insert(range, None);
+        for (part, origin) in self.outdated.within(range) {
+            pages.insert(part, Some(origin.clone()));
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! Tests that the write-back of a mapped page changes only the bytes that its program has changed.
+
+use super::{create, open, read, tapped::Tapped, whole, write};
+use dfs_client::{CacheHolder, Dfs, Error, OpenFile, Settings};
+use dfs_proto::{
+    attr::SetAttr,
+    error::{BlockError, FsError},
+    extent::FileRange,
+    id::{BlockId, InodeId},
+    name::Name,
+    service::{MinionRequest, MinionResponse},
+    session::Recall,
+    view::EXTENTS_PER_ANSWER_MAX,
+};
+use dfs_tests::wait::eventually;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, join_all},
+};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::{Instant, timeout};
+
+const PAGE: usize = 4096;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The bytes of each cached page by its offset, and whether they are dirty.
+type Pages = BTreeMap<usize, (Vec<u8>, bool)>;
+
+/// A kernel that maps one file.
+#[derive(Debug, Default, Clone)]
+struct Kernel {
+    file: Arc<Mutex<Option<Arc<OpenFile>>>>,
+    pages: Arc<tokio::sync::Mutex<Pages>>,
+}
+
+impl Kernel {
+    async fn write_back(&self, drops: bool) {
+        let (mut pages, file) = (self.pages.lock().await, self.file.lock().clone());
+        for (at, (bytes, is_dirty)) in pages.iter_mut() {
+            if std::mem::take(is_dirty) {
+                let file = file.as_ref().unwrap();
+                file.write_back(*at as u64, bytes, false).await.unwrap();
+            }
+        }
+        pages.retain(|_, _| !drops);
+    }
+}
+
+impl CacheHolder for Kernel {
+    fn forget(&self, _: Vec<Recall>, _: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
+        async {}.boxed()
+    }
+
+    fn settle(&self, _: InodeId) -> BoxFuture<'static, ()> {
+        async {}.boxed()
+    }
+
+    fn forget_bytes(&self, _: InodeId, _: FileRange) -> BoxFuture<'static, bool> {
+        let kernel = self.clone();
+        async move { kernel.write_back(true).map(|()| true).await }.boxed()
+    }
+
+    fn forget_all(&self, _: Vec<InodeId>, _: Vec<(InodeId, Vec<Name>)>) -> BoxFuture<'static, ()> {
+        async {}.boxed()
+    }
+
+    fn forget_attributes(&self, _: InodeId) {}
+
+    fn forget_content(&self, _: InodeId) {}
+
+    fn begins_anew(&self, _: InodeId) {}
+
+    fn forget_name(&self, _: InodeId, _: &Name) {}
+}
+
+/// A program with a mapping, on a client of its own.
+struct Program {
+    _dfs: Dfs,
+    kernel: Kernel,
+    file: Arc<OpenFile>,
+}
+
+impl Program {
+    /// The client has no read cache, so that each origin must come from a minion.
+    async fn start(cluster: &Tapped, inode: InodeId) -> Program {
+        let settings = Settings {
+            cache_bytes: 0,
+            ..cluster.settings()
+        };
+        let kernel = Kernel::default();
+        let clock = cluster.cluster.clock.clone();
+        let dfs = Dfs::connect_for(settings, clock, Arc::new(kernel.clone()));
+        let dfs = dfs.await.unwrap();
+        let file = open(&dfs, inode).await;
+        file.record_writes();
+        *kernel.file.lock() = Some(file.clone());
+        Program {
+            _dfs: dfs,
+            kernel,
+            file,
+        }
+    }
+
+    async fn store(&self, at: usize, byte: u8) {
+        let start = at / PAGE * PAGE;
+        if !self.kernel.pages.lock().await.contains_key(&start) {
+            let bytes = self.file.read_kept(start as u64, 4096).await.unwrap();
+            self.kernel
+                .pages
+                .lock()
+                .await
+                .insert(start, (bytes.to_vec(), false));
+        }
+        let mut pages = self.kernel.pages.lock().await;
+        let (bytes, is_dirty) = pages.get_mut(&start).unwrap();
+        (bytes[at - start], *is_dirty) = (byte, true);
+    }
+
+    async fn msync(&self) -> Result<(), Error> {
+        self.kernel.write_back(false).await;
+        self.file.fsync().await
+    }
+}
+
+async fn pass(time: Duration) {
+    let _ = timeout(time, std::future::pending::<()>()).await;
+}
+
+/// Makes a file of `len` bytes with sevens in these ranges, and returns its content too.
+async fn make(dfs: &Dfs, name: &str, len: usize, filled: &[(usize, usize)]) -> (InodeId, Vec<u8>) {
+    let (file, mut content) = (create(dfs, name).await, vec![0; len]);
+    let size = SetAttr {
+        size: Some(len as u64),
+        ..SetAttr::default()
+    };
+    file.setattr(size).await.unwrap();
+    for &(at, len) in filled {
+        content[at..at + len].fill(7);
+        write(&file, at as u64, &vec![7; len]).await;
+    }
+    file.fsync().await.unwrap();
+    (file.inode(), content)
+}
+
+async fn start<const N: usize>(cluster: &Tapped, inode: InodeId) -> [Program; N] {
+    let programs = join_all((0..N).map(|_| Program::start(cluster, inode))).await;
+    programs.try_into().ok().unwrap()
+}
+
+#[tokio::test]
+async fn clients_that_store_to_one_page_lose_no_byte() {
+    let mut cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let scattered = Vec::from_iter((0..2 * EXTENTS_PER_ANSWER_MAX).map(|n| (n * 16, 8)));
+    for (name, len, filled) in [
+        ("inline", 3000, &[(0, 3000)][..]),
+        ("small-hole", 3000, &[]),
+        ("hole", 4 * PAGE, &[]),
+        ("blocks", 4 * PAGE - 9, &[(0, 4 * PAGE - 9)]),
+        ("fragmented", 4 * PAGE, &scattered),
+    ] {
+        let (inode, mut wanted) = make(&dfs, name, len, filled).await;
+        let programs: [Program; 3] = start(&cluster, inode).await;
+        for (round, event) in (10..).zip(["none", "twice", "chmod", "write", "restart", "none"]) {
+            for (rank, program) in programs.iter().enumerate() {
+                for at in [rank, len - 1 - rank] {
+                    wanted[at] = round;
+                    program.store(at, round).await;
+                }
+                if event == "twice" {
+                    // The second write-back takes back one store of the first.
+                    program.store(100 + rank, 1).await;
+                    program.kernel.write_back(false).await;
+                    program.store(100 + rank, wanted[100 + rank]).await;
+                }
+            }
+            let (other, mode) = (open(&dfs, inode).await, Some(0o600));
+            match event {
+                "chmod" => drop(
+                    other
+                        .setattr(SetAttr {
+                            mode,
+                            ..SetAttr::default()
+                        })
+                        .await
+                        .unwrap(),
+                ),
+                "write" => {
+                    wanted[50] = round;
+                    write(&other, 50, &[round]).await;
+                }
+                "restart" => cluster.cluster.restart_master().await,
+                _ => {}
+            }
+            for synced in join_all(programs.iter().map(Program::msync)).await {
+                assert_eq!(synced, Ok(()), "{name}, {event}");
+            }
+            assert!(whole(&dfs, inode).await == wanted, "{name}, {event}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_page_that_was_read_during_a_write_does_not_erase_it() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let (inode, mut wanted) = make(&dfs, "file", 2 * PAGE, &[(0, 2 * PAGE)]).await;
+    let [program] = start(&cluster, inode).await;
+    let pending = program.file.waits(100, 2);
+    program.store(0, 1).await;
+    program.store(200, 1).await;
+    write(&program.file, 100, &[2, 2]).await;
+    // The mount invalidates such a page before it acknowledges the write.
+    program.kernel.write_back(true).await;
+    drop(pending);
+    program.msync().await.unwrap();
+    (wanted[0], wanted[100], wanted[101], wanted[200]) = (1, 2, 2, 1);
+    assert!(whole(&dfs, inode).await == wanted);
+}
+
+#[tokio::test]
+async fn stores_to_different_pages_fetch_no_old_content() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let (inode, mut wanted) = make(&dfs, "file", 3 * PAGE, &[(0, 3 * PAGE)]).await;
+    let programs: [Program; 3] = start(&cluster, inode).await;
+    for (rank, program) in programs.iter().enumerate() {
+        wanted[rank * PAGE] = 1;
+        program.store(rank * PAGE, 1).await;
+    }
+    let is_read = |request: &MinionRequest| {
+        matches!(
+            request,
+            MinionRequest::Read { .. } | MinionRequest::ReadRanges { .. }
+        )
+    };
+    let reads = Vec::from_iter(cluster.minions.iter().map(|minion| minion.count(is_read)));
+    let total = || reads.iter().map(|count| count()).sum::<u64>();
+    for program in &programs {
+        program.msync().await.unwrap();
+    }
+    assert_eq!(total(), 0);
+    assert!(whole(&dfs, inode).await == wanted);
+    assert!(total() > 0);
+}
+
+#[tokio::test]
+async fn an_msync_fails_if_a_conflict_needs_old_content_that_is_gone() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let (inode, mut wanted) = make(&dfs, "file", 2 * PAGE, &[(0, 2 * PAGE)]).await;
+    let [loser, winner] = start(&cluster, inode).await;
+    loser.store(1, 1).await;
+    loser.store(PAGE, 1).await;
+    winner.store(2, 2).await;
+    for minion in &cluster.minions {
+        minion.on_reply(|reply| {
+            if matches!(reply, MinionResponse::Read(Ok(read)) if read.bytes.clone().joined().starts_with(&[7; PAGE])) {
+                *reply = MinionResponse::Read(Err(BlockError::Gone(BlockId(0))));
+            }
+            true
+        });
+    }
+    // The recall makes the other client commit first.
+    let synced = loser.msync().await;
+    assert!(
+        matches!(synced, Err(Error::Refused(FsError::ContentMoved { .. }))),
+        "{synced:?}"
+    );
+    winner.msync().await.unwrap();
+    (wanted[2], wanted[PAGE]) = (2, 1);
+    assert!(whole(&dfs, inode).await == wanted);
+}
+
+#[tokio::test]
+async fn busy_mappings_of_other_clients_do_not_starve_an_msync() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let (inode, _) = make(&dfs, "file", 2 * PAGE, &[(0, 2 * PAGE)]).await;
+    let [ours, busy @ ..] = start::<3>(&cluster, inode).await;
+    let stores = busy.iter().enumerate().map(async |(rank, program)| {
+        for byte in (0..=255).cycle() {
+            program.store(1 + rank, byte).await;
+            pass(SECOND / 1000).await;
+        }
+    });
+    let syncs = async {
+        for byte in 10..30 {
+            let began = Instant::now();
+            ours.store(0, byte).await;
+            ours.msync().await.unwrap();
+            assert!(began.elapsed() < 5 * SECOND);
+        }
+    };
+    tokio::select! {
+        _ = join_all(stores) => unreachable!(),
+        () = syncs => {}
+    }
+    assert_eq!(whole(&dfs, inode).await[0], 29);
+}
+
+#[tokio::test]
+async fn a_compaction_between_the_read_and_the_msync_fails_no_merge() {
+    let cluster = Tapped::simulated().await;
+    let (dfs, maker) = (cluster.client().await, cluster.client().await);
+    // Scattered dead bytes cannot be punched.
+    let file = create(&maker, "file").await;
+    write(&file, 0, &vec![7; 8 << 20]).await;
+    file.fsync().await.unwrap();
+    for at in (PAGE as u64..8 << 20).step_by(2 * PAGE) {
+        write(&file, at, &[7; PAGE]).await;
+    }
+    file.fsync().await.unwrap();
+    let (inode, version) = (file.inode(), file.attr().data_version);
+    let [early] = start(&cluster, inode).await;
+    early.store(1, 1).await;
+    drop(file);
+    maker.shutdown(10 * SECOND).await.unwrap();
+    eventually("a compaction moves the bytes", async || {
+        pass(SECOND).await;
+        let dfs = cluster.client().await;
+        let now = dfs.getattr(inode).await.unwrap().data_version;
+        dfs.shutdown(10 * SECOND).await.unwrap();
+        now > version
+    })
+    .await;
+    // Garbage collection removes the old block meanwhile.
+    pass(40 * SECOND).await;
+    let [late] = start(&cluster, inode).await;
+    late.store(2, 2).await;
+    early.msync().await.unwrap();
+    late.msync().await.unwrap();
+    assert_eq!(read(&*open(&dfs, inode).await, 0, 4).await, [7, 1, 2, 7]);
+}
