@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks seeded system calls on three real mounts: in turns, at once, and beside a stall.
+"""Checks seeded system calls on three real mounts: in turns, at once, in shared pages, and beside a stall.
 
 Each part starts a cluster from DFS_BIN in its own namespaces, which needs root. DFS_KEEP=1 preserves
 the logs of a failed part. The exit code is 1 after a finding, and 2 if the checker itself fails.
@@ -23,13 +23,14 @@ from functools import partial
 from pathlib import Path
 
 import once
+import pages
 import stall
 import turns
 from cluster import MNT_DETACH, Cluster, fuse_mounts
 from system import BROKEN, FOUND, STEP, announce, join, last_step, libc, require, spawn
 
 # Each part's round, the rounds of its short form, and its share of a long run.
-PARTS = {"turns": (turns.run, 3, 3), "once": (once.run, 100, 6), "stall": (stall.run, 1, 1)}
+PARTS = {"turns": (turns.run, 3, 3), "once": (once.run, 100, 6), "pages": (pages.run, 8, 2), "stall": (stall.run, 1, 1)}
 NEW_MOUNTS, NEW_PIDS, NEW_NETWORK = 0x20000, 0x20000000, 0x40000000
 
 

@@ -35,6 +35,11 @@ mod as_root {
     }
 
     #[test]
+    fn programs_that_share_mapped_pages_lose_no_byte() {
+        check("pages", 6);
+    }
+
+    #[test]
     fn stalled_files_block_no_other_file_and_no_kill() {
         check("stall", 3);
     }
