@@ -11,7 +11,7 @@ pub use crate::tables::{
     txn::{Incoming, MemoryTables, Rewriter, Settings, Storage},
 };
 use crate::{
-    blocks::{collect_garbage, fragmentation, replicas, seal, space},
+    blocks::{collect_garbage, fragmentation, replicas, retained, seal, space},
     command::{
         Act, Command, CompactionStep, Level, MarkChange, Measured, Outcome, Position, UseId,
     },
@@ -348,6 +348,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             session,
             step,
         } => compaction(txn, now, (*session, *block), step),
+        Act::Backup(change) => done(retained::apply(txn, now, change)),
         Act::Marks(change) => marks(txn, now, change),
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
         Act::Machines(change) => machines::apply(txn, now, change).map(|()| Outcome::Done),

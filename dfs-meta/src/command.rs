@@ -8,6 +8,7 @@ pub use crate::{
     blocks::{
         fragmentation::{MarkChange, Move, Visit},
         news::ReplicaNews,
+        retained::BackupChange,
         seal::Measured,
     },
     cold::ColdChange,
@@ -265,6 +266,8 @@ pub enum Act {
     Marks(MarkChange),
     /// Records a dormant session's hours of silence. Needs format level 12. Returns `Done`.
     Silent(SessionId, u32),
+    /// Changes the blocks that backups retain. Needs format level 14. Returns `Done`.
+    Backup(BackupChange),
 }
 
 /// A step on the way of late changes.
@@ -416,6 +419,7 @@ impl Command {
             | Act::Trust(..)
             | Act::Machines(_)
             | Act::Cold(_)
+            | Act::Backup(_)
             | Act::Late(..)
             | Act::Fix(_) => true,
             Act::Change { change, .. } => {

@@ -3,7 +3,7 @@
 //! Each rule scans all rows that it covers. A running master uses `audit` instead.
 
 use crate::{
-    blocks::uses::Use,
+    blocks::{retained, uses::Use},
     history, identity,
     namespace::acl::List,
     policy, quota,
@@ -79,6 +79,8 @@ fn load(read: &impl Rows) -> Result<World, Damage> {
     load_bytes(read, &mut world)?;
     load_holders(read, &mut world)?;
     load_locks(read, &mut world)?;
+    let retained = retained::page(read, BlockId(0), usize::MAX)?;
+    world.used.extend(retained.iter().map(|(block, _)| block));
     Ok(world)
 }
 
@@ -480,9 +482,7 @@ fn blocks(world: &World, found: &mut Vec<Violation>) {
             format!("block {id} has a wrong unused marker: {row:?}, {unused:?}")
         });
         let ends = row.sealed().is_none_or(|length| row.synced <= length);
-        require(found, ends, || {
-            format!("block {id} is synced above its end")
-        });
+        require(found, ends, || format!("block {id} is synced too far"));
     }
     let noted = world.writing.iter().map(|(_, block)| block);
     for block in noted.chain(world.unused.keys()) {

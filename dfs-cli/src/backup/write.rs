@@ -2,7 +2,7 @@
 //! place once it is complete, verified by checksum and synced.
 
 use crate::{
-    admin::{Admin, ask_patiently},
+    admin::{Admin, ask, ask_patiently},
     args,
     failure::{Failure, machine},
 };
@@ -11,7 +11,11 @@ use dfs_host::{
     progress::{Progress, Unit},
     settings::show_bytes,
 };
-use dfs_proto::{checksum::SelfSummed, log::StreamSpot};
+use dfs_proto::{
+    checksum::SelfSummed,
+    log::{SnapshotPart, StreamSpot},
+    wire::BACKUP_REVISION,
+};
 use std::{
     fs::{self, File},
     io::{self, Write},
@@ -45,7 +49,12 @@ pub(super) async fn once(
         // Do not leave a partial file behind.
         let _ = fs::remove_file(&part);
     }
-    let (index, bytes) = named?;
+    let last = named?;
+    if admin.revised().revision >= BACKUP_REVISION {
+        // The file is valid without this. The master then retains the blocks of the earlier backup for longer.
+        let _ = ask!(admin, "the backup", confirm_backup(last.at.stream)).await;
+    }
+    let (index, bytes) = (last.index, last.at.offset + last.bytes.0.len() as u64);
     let said = format!(
         "{}: metadata backup as of entry {index} of the master's log, {}",
         file.display(),
@@ -60,8 +69,8 @@ fn part_of(file: &Path) -> PathBuf {
     file.with_file_name(name)
 }
 
-/// Writes all parts. Returns the snapshot's log index and its size in bytes.
-async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
+/// Writes all parts. Returns the last one.
+async fn write(admin: &Admin, to: &Path) -> Result<SnapshotPart, Failure> {
     let mut file = folder::create_file(to).map_err(machine(format!("write {}", to.display())))?;
     let mut sum = SelfSummed::default();
     let mut at: Option<StreamSpot> = None;
@@ -87,7 +96,7 @@ async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
             }
             file.sync_all()
                 .map_err(machine(format!("write {}", to.display())))?;
-            return Ok((part.index, next));
+            return Ok(part);
         }
         at = Some(StreamSpot {
             offset: next,

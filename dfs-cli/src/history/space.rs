@@ -2,7 +2,7 @@
 
 use super::times::local;
 use crate::{
-    admin::{Admin, ask, if_offered},
+    admin::{Admin, PAGE_TIMEOUT, ask, if_offered},
     args,
     failure::Failure,
     text::{Table, count, print, printable, span, verbatim},
@@ -13,9 +13,9 @@ use dfs_host::{
     settings::show_bytes,
 };
 use dfs_proto::service::{
-    Eviction, EvictionCause, NamedSnapshots, Offsite, OffsiteProgress, SnapshotSpace,
+    BackupSpace, Eviction, EvictionCause, NamedSnapshots, Offsite, OffsiteProgress, SnapshotSpace,
 };
-use dfs_proto::wire::DEFAULTS_REVISION;
+use dfs_proto::wire::{BACKUP_REVISION, DEFAULTS_REVISION, within};
 use serde_json::{Value, json};
 use std::{io::Write, time::Duration};
 
@@ -33,6 +33,34 @@ pub(crate) struct Summary {
     named: NamedSnapshots,
     offsite: Option<Offsite>,
     progress: Option<OffsiteProgress>,
+    backup: Option<BackupSpace>,
+}
+
+/// The newest recent backup of the masters, if the leader and any relay know of one.
+async fn backup_space(admin: &Admin) -> Result<Option<BackupSpace>, Failure> {
+    if admin.relayed.is_none() && admin.revised().revision < BACKUP_REVISION {
+        return Ok(None);
+    }
+    let client = admin.own_link().await;
+    let asked = admin.call("status", client.backup_space(within(PAGE_TIMEOUT)));
+    Ok(if_offered(asked.await)?.flatten())
+}
+
+fn backup_line(backup: BackupSpace) -> String {
+    let (now, bytes) = (SystemClock.wall(), show_bytes(backup.bytes));
+    let age = span(now.millis_since(backup.at));
+    let left = span(backup.at.after(BackupSpace::TERM).millis_since(now));
+    let kind = if backup.is_complete {
+        ""
+    } else {
+        " and unconfirmed"
+    };
+    match backup.given_up {
+        None => format!("backup    {age} old{kind}; retains {bytes} of moved data for {left}\n"),
+        Some(_) => {
+            format!("backup    {age} old, lost moved data to a full disk; run `dfs backup` again\n")
+        }
+    }
 }
 
 fn offsite_line(state: &Offsite, progress: Option<&OffsiteProgress>) -> String {
@@ -101,6 +129,7 @@ impl Summary {
             named,
             offsite,
             progress,
+            backup: backup_space(admin).await?,
         }))
     }
 
@@ -129,6 +158,7 @@ impl Summary {
                 "named     {number} with {bytes} of those contents, which are never freed for writes\n"
             );
         }
+        lines.extend(self.backup.map(backup_line));
         lines.extend(
             self.offsite
                 .iter()
@@ -145,6 +175,18 @@ impl Summary {
             );
         }
         lines
+    }
+
+    /// The key `backup` of `dfs status --json`.
+    pub(crate) fn backup_json(&self) -> Option<Value> {
+        let backup = self.backup?;
+        Some(json!({
+            "at_unix_s": backup.at.seconds,
+            "complete": backup.is_complete,
+            "bytes_retained": backup.bytes,
+            "retains_until_unix_s": backup.at.after(BackupSpace::TERM).seconds,
+            "given_up_at_unix_s": backup.given_up.map(|at| at.seconds),
+        }))
     }
 
     /// The key `offsite` of `dfs status --json`.

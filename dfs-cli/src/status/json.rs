@@ -42,6 +42,7 @@ pub(crate) fn render(
         },
         "quotas": occupancy.map(quotas),
         "snapshots": snapshots.map(Summary::json),
+        "backup": snapshots.and_then(Summary::backup_json),
         "offsite": snapshots.and_then(Summary::offsite_json),
         "cold": cold.map(crate::files::cold::json),
         "copies": status.copies,

@@ -131,6 +131,7 @@ impl Leader {
             let evictable = self
                 .snapshots
                 .evictable()
+                .saturating_add(self.snapshots.retained_bytes())
                 .min(bytes_total.saturating_sub(free));
             let useful = evictable * u64::from(evictable >= USEFUL_BYTES_MIN);
             self.space.grants.lock().usable(free + useful)

@@ -101,6 +101,7 @@ impl Leadership {
             | Act::Punch { .. }
             | Act::Compaction { .. }
             | Act::Marks(_)
+            | Act::Backup(_)
             | Act::History(_) => paged::rehearsed(&self.reader, self.proposer.now(), act).await?,
             act => act,
         };

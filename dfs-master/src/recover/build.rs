@@ -21,8 +21,11 @@ use dfs_host::{
 };
 use dfs_meta::{
     apply::{Machine, Settings as TableSettings},
-    command::{Act, Outcome},
-    tables::{rows::SecurityRow, txn::Rows},
+    command::{Act, BackupChange, Outcome},
+    tables::{
+        rows::{BackupRow, SecurityRow},
+        txn::Rows,
+    },
 };
 use dfs_proto::{error::FsError, id::FilesystemId, time::Timestamp, wire::Keyring};
 use std::{io::Read, path::Path, sync::Arc};
@@ -247,10 +250,16 @@ async fn begin(
         let newer = copies.newest(&reader)?;
         let is_secured = reader.view_tables().has::<SecurityRow>(())?;
         let membership = inheritance.membership(is_secured, is_backup);
+        // A backup is its own newest one, and the blocks of earlier ones may be gone.
+        let own = reader
+            .view_tables()
+            .row::<BackupRow>(())?
+            .filter(|_| is_backup);
         for act in membership
             .acts()
             .into_iter()
             .chain(inheritance.claim(epoch))
+            .chain(own.map(|row| Act::Backup(BackupChange::Stored(row.number))))
         {
             if let (_, Outcome::Refused(error)) = proposer.propose(act).await? {
                 return Err(error);

@@ -3,6 +3,7 @@
 //! A decision uses only a survey that began after the last eviction, and after the writes began to wait.
 
 use super::{
+    retained::Retainer,
     schedule::{SLICE, STEPS_MAX},
     state::SnapshotState,
     surveyor::{Demand, Surveyed, Surveyor},
@@ -35,6 +36,7 @@ const CONVERSION_WAIT: Duration = Duration::from_secs(20);
 #[derive(Debug, Default)]
 pub(crate) struct Evictor {
     surveyor: Surveyor,
+    retainer: Retainer,
     /// Whether a decision needs another whole survey, even of unchanged tables.
     needs_survey: bool,
     /// The end of the last eviction.
@@ -54,6 +56,16 @@ pub(crate) struct Evictor {
 impl Evictor {
     /// Runs one tick's share.
     pub(crate) async fn step(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
+        // The blocks of a backup give way before any file's history.
+        if self
+            .retainer
+            .step(snapshots, needs_space(snapshots)?)
+            .await?
+        {
+            snapshots.space.grants.lock().shortage.hope();
+            note_advance(snapshots);
+            return Ok(());
+        }
         if self.evicting.is_empty() {
             self.survey(snapshots).await?;
         }
@@ -268,6 +280,21 @@ impl Evictor {
 fn note_advance(snapshots: &SnapshotState) {
     let now = snapshots.now();
     snapshots.space.grants.lock().shortage.note_advance(now);
+}
+
+/// Whether writers, repairs or the master lack space. Repairs need it for all wanted copies.
+fn needs_space(snapshots: &SnapshotState) -> Result<bool, FsError> {
+    let (now, copies) = (snapshots.now(), snapshots.minions.copies(None).wanted);
+    let (total, free) = total_and_free(&snapshots.minions.roster.lock(), copies);
+    let need = Need {
+        free,
+        ..Need::default()
+    };
+    let is_informed = total > 0 && now >= snapshots.since + snapshots.host.settings.suspect_after;
+    let is_short = snapshots.space.grants.lock().is_short(now);
+    Ok(is_short
+        || is_informed && need.cushion(snapshots.evictable() + snapshots.retained_bytes()) > 0
+        || snapshots.is_master_low()?)
 }
 
 /// The state of the minions' space, without their garbage.

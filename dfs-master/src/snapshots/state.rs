@@ -17,7 +17,10 @@ use dfs_proto::{
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::Duration,
 };
 use tokio::sync::watch;
@@ -44,6 +47,8 @@ pub struct SnapshotState {
     surveyed: Mutex<Option<(u64, u64)>>,
     /// Their part in all named snapshots, and in each one by its number.
     pub(super) named_bytes: Mutex<(u64, BTreeMap<u32, u64>)>,
+    /// The bytes that only backups of the masters need.
+    pub(super) retained: AtomicU64,
     /// The last renewal of an off-site backup's run, with its progress.
     pub(super) run_renewed: Mutex<(Duration, Option<OffsiteProgress>)>,
     /// The running comparisons, each with the memory that it may use.
@@ -69,6 +74,7 @@ impl SnapshotState {
             results: Mutex::default(),
             surveyed: Mutex::default(),
             named_bytes: Mutex::default(),
+            retained: AtomicU64::new(0),
             run_renewed: Mutex::default(),
             comparisons: Mutex::default(),
             forgets: Mutex::default(),

@@ -66,22 +66,25 @@ impl Outgoing {
         }
     }
 
+    /// Issues the number of a stream. It exceeds all earlier ones, also those of earlier leaders.
+    pub fn number(&self) -> u64 {
+        let mut next = self.next.lock();
+        *next += 1;
+        *next
+    }
+
     /// Starts a stream, and returns its recipient and start position.
     ///
     /// A stream to a standby minion replaces its previous one. A backup fails if too many are
     /// running. `oldest` is the segment that holds the first entry after the snapshot.
     pub fn begin(
         &self,
+        number: u64,
         standby_minion: Option<MinionId>,
         rows: Image,
         oldest: u32,
         now: Duration,
     ) -> Result<(Recipient, StreamSpot), FsError> {
-        let number = {
-            let mut next = self.next.lock();
-            *next += 1;
-            *next
-        };
         let recipient = standby_minion.map_or(Recipient::Backup(number), Recipient::StandbyMinion);
         let mut all = self.all.lock();
         let backups = all

@@ -34,6 +34,8 @@ pub struct StandbyState {
     pub holders: Mutex<Standbys>,
     /// Images of the tables being sent to standby minions and backups.
     pub outgoing: Outgoing,
+    /// Held while a backup begins, so that the order of the numbers is that of the images.
+    pub(super) beginning: tokio::sync::Mutex<()>,
     /// Notified when a standby minion reports its position.
     pub progress: Notify,
     /// Set when a standby minion shows that this master is outdated and must stop.
@@ -56,6 +58,7 @@ impl StandbyState {
             minions: Arc::clone(minions),
             holders: Mutex::new(Standbys::of(minions.now())),
             outgoing: Outgoing::of(minions.ids.epoch()),
+            beginning: tokio::sync::Mutex::default(),
             progress: Notify::new(),
             outdated: watch::Sender::new(None),
             // The first start after `recover --alone` has the administrator's word.

@@ -7,9 +7,13 @@ use super::{
     state::StandbyState,
 };
 use crate::raft::{GroupError, Kinship};
+use dfs_meta::{
+    command::{Act, BackupChange},
+    tables::level::{self, Level},
+};
 use dfs_proto::{
     error::FsError,
-    id::MinionId,
+    id::{BlockId, MinionId},
     log::{
         BackupPart, Kept, LogReceipt, STANDBY_PART_MAX, SnapshotPart, StandbyReply, StandbyRequest,
         StreamSpot, record::Spot,
@@ -171,7 +175,10 @@ async fn image(
         .segment_after(index)
         .await
         .map_err(stopped)?;
-    let (recipient, at) = standby.outgoing.begin(Some(minion), rows, oldest, now)?;
+    let number = standby.outgoing.number();
+    let (recipient, at) = standby
+        .outgoing
+        .begin(number, Some(minion), rows, oldest, now)?;
     tracing::info!(%minion, index, "sending an image of the tables to a standby minion");
     standby.outgoing.part(recipient, at, now).await
 }
@@ -196,7 +203,34 @@ pub(crate) async fn backup(
     })
 }
 
+/// Logs a change of the blocks that backups retain, once all masters can apply it (M10).
+pub(crate) async fn change_backups(
+    standby: &StandbyState,
+    change: BackupChange,
+) -> Result<(), FsError> {
+    if level::has(&standby.reader.view_tables(), Level::BACKUPS)? {
+        standby.act(Act::Backup(change)).await?;
+    }
+    Ok(())
+}
+
+/// Has moved bytes retained from before the image on (D8). Blocks from after the image are then exempted.
 async fn begin_backup(standby: &StandbyState) -> Result<(Recipient, StreamSpot), FsError> {
+    let _beginning = standby.beginning.lock().await;
+    let (number, end) = (
+        standby.outgoing.number(),
+        BlockId::of(standby.ids.epoch() + 1, 0),
+    );
+    change_backups(standby, BackupChange::Begin(number, end)).await?;
+    let begun = begin_image(standby, number).await;
+    change_backups(standby, BackupChange::Begin(number, standby.ids.block())).await?;
+    begun
+}
+
+async fn begin_image(
+    standby: &StandbyState,
+    number: u64,
+) -> Result<(Recipient, StreamSpot), FsError> {
     let upto = standby.reader.applied();
     while standby.reader.checkpointed().index < upto {
         if let Some(why) = standby.reader.checkpoint_failure() {
@@ -210,5 +244,7 @@ async fn begin_backup(standby: &StandbyState) -> Result<(Recipient, StreamSpot),
     let rows = standby.reader.image()?;
     let oldest = standby.host.group.segment_after(rows.position().index);
     let oldest = oldest.await.map_err(stopped)?;
-    standby.outgoing.begin(None, rows, oldest, standby.now())
+    standby
+        .outgoing
+        .begin(number, None, rows, oldest, standby.now())
 }

@@ -17,7 +17,7 @@ use crate::{
         level::{self, Level},
         rows::{
             BlockRow, BlockState, Body, DeclinedRow, ExtentRow, FragmentedRow, HolesRow, InlineRow,
-            InodeRow, TrimRow, UncountedRow, UnusedRow, WritingRow, XattrRow,
+            InodeRow, RetainedRow, TrimRow, UncountedRow, UnusedRow, WritingRow, XattrRow,
         },
         txn::{Direction, Rows, Txn},
     },
@@ -309,7 +309,7 @@ pub fn decide(
             txn.delete::<UnusedRow>(block);
             continue;
         };
-        if space::is_used(txn, block)? {
+        if space::is_used(txn, block)? || txn.has::<RetainedRow>(block)? {
             txn.delete::<UnusedRow>(block);
             continue;
         }

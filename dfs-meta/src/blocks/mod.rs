@@ -1,7 +1,7 @@
 //! Transactions on file extent maps and on the life cycle of blocks.
 //!
 //! Every function changes rows inside a transaction and depends only on its arguments. The
-//! invariants D1 to D7 are enforced here.
+//! invariants D1 to D8 are enforced here.
 
 pub mod allocate;
 pub mod collect_garbage;
@@ -14,6 +14,7 @@ pub mod marks;
 pub mod news;
 pub mod range;
 pub mod replicas;
+pub mod retained;
 pub mod seal;
 pub mod shards;
 pub mod space;

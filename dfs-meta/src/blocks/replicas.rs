@@ -3,6 +3,7 @@
 use crate::{
     blocks::{collect_garbage, news::ReplicaNews, shards},
     tables::{
+        level::{self, Level},
         rows::{BlockRow, BlockState, ReplicaHealth, WritingRow},
         txn::{Rows, Txn},
     },
@@ -84,7 +85,8 @@ pub fn note(
     Ok(())
 }
 
-/// Adds a replica to a sealed block.
+/// Adds a replica to a sealed block. An open one was sealed and moved in a lost part of the log, so its
+/// new replica awaits the measurement.
 fn add(
     txn: &mut Txn<'_>,
     block: BlockId,
@@ -92,6 +94,12 @@ fn add(
     minion: MinionId,
     length: u32,
 ) -> Result<(), FsError> {
+    let is_listed = row.replicas.iter().any(|(of, _)| *of == minion);
+    if row.state == BlockState::Open && !is_listed && level::has(txn, Level::BACKUPS)? {
+        row.replicas.push((minion, ReplicaHealth::Writing));
+        row.placement += 1;
+        txn.put(block, &row);
+    }
     if row.sealed() != Some(length) {
         return Ok(());
     }

@@ -15,7 +15,7 @@ use crate::{
         key::{Key, all},
         rows::{
             BlockRow, BlockState, ExtentId, ExtentRow, FragmentedRow, HolesRow, InodeRow,
-            UnusedRow, UseRow, Wants, WritingRow,
+            RetainedRow, UnusedRow, UseRow, Wants, WritingRow,
         },
         txn::{Direction, Rows},
     },
@@ -62,6 +62,7 @@ fn markers<R: Rows>(
     }
     let unused = pass.read.row::<UnusedRow>(block)?;
     let collecting = unused.as_ref().map(|unused| unused.collecting);
+    let used = used || pass.read.has::<RetainedRow>(block)?;
     match (row.state, used) {
         (BlockState::Sealed(_) | BlockState::Coded(..), false) if collecting.is_none() => {
             let what = format!("block {block} is unused, but not marked unused");

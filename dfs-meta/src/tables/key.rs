@@ -98,6 +98,8 @@ pub enum Key<'a> {
     Scattered(InodeId, u64),
     /// `H block`: the punched ranges of a block.
     Holes(BlockId),
+    /// `r block`: a block that a backup of the masters needs as it is.
+    Retained(BlockId),
     /// `z stripe`: the shards of a coded block.
     Stripe(StripeId),
     /// `y stripe`: a stripe that is not its block's form.
@@ -368,6 +370,7 @@ impl Key<'_> {
             Key::Fragmented(block) => of(b'Y').u64(block.0),
             Key::Scattered(inode, offset) => of(b'g').u64(inode.0).u64(offset),
             Key::Holes(block) => of(b'H').u64(block.0),
+            Key::Retained(block) => of(b'r').u64(block.0),
             Key::Stripe(stripe) => of(b'z').u64(stripe.0),
             Key::Spare(stripe) => of(b'y').u64(stripe.0),
             Key::Declined(block) => of(b'n').u64(block.0),
@@ -433,6 +436,7 @@ impl Key<'_> {
             b'Y' => parts.u64().map(|block| Key::Fragmented(BlockId(block))),
             b'g' => parts.pair().map(|(of, at)| Key::Scattered(InodeId(of), at)),
             b'H' => parts.u64().map(|block| Key::Holes(BlockId(block))),
+            b'r' => parts.u64().map(|block| Key::Retained(BlockId(block))),
             b'z' => parts.u64().map(|id| Key::Stripe(StripeId(id))),
             b'y' => parts.u64().map(|id| Key::Spare(StripeId(id))),
             b'n' => parts.u64().map(|id| Key::Declined(BlockId(id))),

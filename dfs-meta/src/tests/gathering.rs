@@ -6,13 +6,13 @@ use super::bounds::{
 use crate::{
     bench::{Bench, SESSION, name},
     command::{
-        Act, CompactionStep, Grant, HistoryChange, Level, MarkChange, Move, Outcome, ReplicaNews,
-        Visit,
+        Act, BackupChange, CompactionStep, Grant, HistoryChange, Level, MarkChange, Move, Outcome,
+        ReplicaNews, Visit,
     },
-    reader::{Runs, Stretch, search, splits_clones},
+    reader::{Runs, Stretch, retained, search, splits_clones},
     tables::{
         damage::Damage,
-        rows::{FragmentedRow, HistoryRow},
+        rows::{BackupRow, FragmentedRow, HistoryRow},
         txn::{Rows, Txn},
     },
 };
@@ -21,7 +21,10 @@ use dfs_proto::{
     extent::Extent,
     id::{BlockId, InodeId, MinionId},
     minion::BlockRange,
+    service::BackupSpace,
+    time::Timestamp,
 };
+use std::time::Duration;
 
 const PAGE: u32 = 4096;
 
@@ -198,4 +201,77 @@ fn a_conflict_copy_has_all_extents_of_an_old_image() {
     let find = |at, text| reader.lookup(at, &name(text)).unwrap().answer.inode;
     let copy = (["top", "folder", "file"].into_iter()).fold(InodeId::ROOT, find);
     assert!(content(&bench, copy, NOW) == all);
+}
+
+/// Moves the first half or all of a block after these changes, and then applies the `later` ones at `age`.
+/// Returns whether the old bytes are freed.
+fn frees_moved(
+    is_whole: bool,
+    earlier: &[BackupChange],
+    later: &[BackupChange],
+    age: Duration,
+) -> bool {
+    let mut bench = with_file(&[pages(BLOCK, 0, 0, 1000)], 1000 * PAGE);
+    seal(&mut bench, BLOCK, 1000 * PAGE);
+    seal(&mut bench, OTHER, 1000 * PAGE);
+    for change in earlier {
+        bench.act(Act::Backup(change.clone()));
+    }
+    let (block, start, end) = (BLOCK, 0, if is_whole { 1000 } else { 500 } * PAGE);
+    bench.act(swap(BlockRange { block, start, end }));
+    let collect = |bench: &mut Bench| {
+        bench.act(Act::Punch {
+            blocks: vec![BLOCK],
+        });
+        bench.act(Act::CollectGarbage {
+            before: Timestamp::EPOCH.after(Duration::from_secs(1 << 40)),
+            blocks_max: 9,
+            rows_max: 9,
+        });
+        bench.assert_consistent();
+    };
+    collect(&mut bench);
+    let began = bench.reader().view_tables().row::<BackupRow>(()).unwrap();
+    let now = began.map_or(Timestamp::EPOCH, |row| row.began.after(age));
+    for change in later.iter().chain([&BackupChange::Release(vec![BLOCK])]) {
+        tamper(&bench, |txn| retained::apply(txn, now, change).unwrap());
+    }
+    collect(&mut bench);
+    let row = bench.reader().block(BLOCK).unwrap().unwrap();
+    row.punched > 0 || row.sealed().is_none()
+}
+
+#[test]
+fn moved_bytes_stay_until_a_later_backup_is_stored_or_theirs_is_old_or_space_is_short() {
+    use BackupChange::{Begin, GiveUp, Stored};
+    let (first, second) = (|| Begin(1, OTHER), || Begin(2, OTHER));
+    let (young, old) = (
+        BackupSpace::TERM - Duration::from_secs(1),
+        BackupSpace::TERM,
+    );
+    for (earlier, later, age, is_freed) in [
+        (vec![], vec![], young, true),
+        (vec![first(), Stored(1)], vec![], young, false),
+        (vec![first(), Stored(1)], vec![], old, true),
+        // The move falls into the transfer, or the block is newer than the image.
+        (vec![first()], vec![Stored(1)], young, false),
+        (
+            vec![first(), second()],
+            vec![Stored(1), Stored(2)],
+            young,
+            false,
+        ),
+        (vec![first(), Begin(1, BLOCK)], vec![], young, true),
+        (vec![first(), Stored(1)], vec![second()], young, false),
+        (vec![first(), Stored(1)], vec![Stored(2)], young, false),
+        (vec![first()], vec![second(), Stored(2)], young, true),
+        (vec![first()], vec![GiveUp, Stored(1)], young, true),
+        (vec![first(), GiveUp], vec![], young, true),
+        (vec![first(), GiveUp, second()], vec![], young, false),
+    ] {
+        for is_whole in [false, true] {
+            let found = frees_moved(is_whole, &earlier, &later, age);
+            assert_eq!(found, is_freed, "{earlier:?} {later:?} {age:?} {is_whole}");
+        }
+    }
 }

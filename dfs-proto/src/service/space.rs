@@ -1,8 +1,9 @@
-//! Replies about the space that only snapshots hold. All sizes are file bytes, before replication.
+//! Replies about the space that only snapshots and backups hold. All sizes are file bytes, before replication.
 
 use crate::{id::InodeId, time::Timestamp};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// The space of old contents: bytes that a snapshot has, and no present file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -15,6 +16,24 @@ pub struct SnapshotSpace {
     pub evicted_files: u64,
     /// The size of their old contents.
     pub evicted_bytes: u64,
+}
+
+/// The old places of moved bytes, which the newest backup of the masters refers to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BackupSpace {
+    /// The start of the backup.
+    pub at: Timestamp,
+    /// Whether the command has confirmed its file. A command before revision 16 never does.
+    pub is_complete: bool,
+    /// The retained bytes at the last measurement.
+    pub bytes: u64,
+    /// The time at which they gave way for lack of space.
+    pub given_up: Option<Timestamp>,
+}
+
+impl BackupSpace {
+    /// The age up to which a backup retains bytes.
+    pub const TERM: Duration = Duration::from_secs(7 * 86_400);
 }
 
 /// The reason for an [`Eviction`].

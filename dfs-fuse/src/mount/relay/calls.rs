@@ -13,12 +13,15 @@ use dfs_proto::{
     mount::TRANSLATES_IDS,
     name::Name,
     service::{
-        AdminClient, AdminRequest, AdminResponse, Asker, Forgotten, Holders, Occupancy,
-        OffsiteProgress, PastEntries, Removals, Snapshots, Status, Subject, UndoAnswer,
+        AdminClient, AdminRequest, AdminResponse, Asker, BackupSpace, Forgotten, Holders,
+        Occupancy, OffsiteProgress, PastEntries, Removals, Snapshots, Status, Subject, UndoAnswer,
         UndoRequest, User,
     },
     view::{Cookie, Listing},
-    wire::{DISKS_REVISION, GROUP_REVISION, OCCUPANCY_REVISION, Revised, USERS_REVISION},
+    wire::{
+        BACKUP_REVISION, DISKS_REVISION, GROUP_REVISION, OCCUPANCY_REVISION, Revised,
+        USERS_REVISION,
+    },
 };
 use dfs_proto::{
     service::{Condition, DiffPage, DiffRequest, Erased, Erasing, Fleet, UsagePart, UsageRequest},
@@ -120,6 +123,7 @@ impl Calls {
                 Err(_) => Ok(Vec::new()),
             }),
             Call::OffsiteProgress {} => To::OffsiteProgress(self.offsite_progress(context).await),
+            Call::BackupSpace {} => To::BackupSpace(self.backup_space(context).await),
             Call::Occupancy {} => To::Occupancy(self.occupancy(context).await),
             Call::Condition { .. } => To::Condition(self.condition(context).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),
@@ -260,6 +264,10 @@ impl Calls {
                 .offsite_progress(context)
                 .await,
         )
+    }
+
+    async fn backup_space(&self, context: Context) -> Result<Option<BackupSpace>, FsError> {
+        relayed(self.require(BACKUP_REVISION)?.backup_space(context).await)
     }
 
     async fn occupancy(&self, context: Context) -> Result<Occupancy, FsError> {

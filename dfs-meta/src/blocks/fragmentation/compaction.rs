@@ -5,7 +5,7 @@ use crate::{
     blocks::{
         allocate, collect_garbage,
         extents::{self, Map},
-        seal, space,
+        retained, seal, space,
         uses::{Use, page, reach, replace_old, replace_present, uses, whole},
     },
     policy::blocks::want,
@@ -147,6 +147,7 @@ pub fn swap(
             }
         }
     }
+    retained::note_moved(txn, now, by_block.keys().copied())?;
     let moved = moves.iter().map(|one| (one.from.block, one.from.bytes()));
     collect_garbage::note_lost(txn, now, moved.collect())?;
     // Bytes that lost their last reference during the copy are garbage in the new block too.

@@ -5,7 +5,7 @@ use crate::{
     blocks::{space, uses},
     tables::{
         damage::Damage,
-        rows::{BlockRow, FragmentedRow, HolesRow, StripeRow},
+        rows::{BlockRow, FragmentedRow, HolesRow, RetainedRow, StripeRow},
         txn::{Rows, Txn},
     },
 };
@@ -41,6 +41,10 @@ pub fn decide(txn: &mut Txn<'_>, now: Timestamp, blocks: &[BlockId]) -> Result<(
         let Some(length) = row.sealed().filter(|_| row.is_settled()) else {
             continue;
         };
+        if txn.has::<RetainedRow>(*block)? {
+            txn.delete::<FragmentedRow>(*block);
+            continue;
+        }
         // Such a block has at most 1 KiB for each reference. Compaction frees it once it is wasteful.
         if uses::is_crowded(txn, *block)? {
             txn.delete::<FragmentedRow>(*block);

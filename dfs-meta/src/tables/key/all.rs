@@ -75,6 +75,10 @@ pub fn written_by(session: SessionId) -> KeyBytes {
 pub fn unused() -> KeyBytes {
     KeyBytes::of(b'G')
 }
+/// All blocks that are retained for a backup.
+pub fn retained() -> KeyBytes {
+    KeyBytes::of(b'r')
+}
 /// All blocks that may contain dead bytes.
 pub fn fragmented() -> KeyBytes {
     KeyBytes::of(b'Y')

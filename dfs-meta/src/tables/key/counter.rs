@@ -67,6 +67,8 @@ pub enum Counter {
     Lenient,
     /// `C g`: the first extent that may lack the mark of its stretch.
     Unmarked,
+    /// `C K`: the latest backups of the masters.
+    Backup,
 }
 
 impl Counter {
@@ -104,6 +106,7 @@ impl Counter {
             Counter::Level => b'L',
             Counter::Lenient => b'R',
             Counter::Unmarked => b'g',
+            Counter::Backup => b'K',
         }
     }
 
@@ -141,6 +144,7 @@ impl Counter {
             b'L' => Counter::Level,
             b'R' => Counter::Lenient,
             b'g' => Counter::Unmarked,
+            b'K' => Counter::Backup,
             _ => return None,
         })
     }

@@ -1,5 +1,6 @@
 //! The row types of the tables, each with a golden test of its on-disk encoding.
 
+mod backup;
 mod block;
 mod cold;
 mod counter;
@@ -20,6 +21,7 @@ mod session;
 mod trust;
 mod xattr;
 
+pub use backup::{BackupRow, RetainedRow};
 pub use block::{
     AmpleRow, BlockRow, BlockState, FragmentedRow, HolesRow, ReplicaHealth, UnusedRow, Wants,
     WritingRow,

@@ -87,14 +87,8 @@ mod waiting {
         assert!(dfs(&cluster, "locate /file").contains("sealed"));
     }
 
-    #[test]
-    fn a_master_from_before_the_coding_adopts_the_stripe() {
-        let mut cluster = cluster(6);
-        write(&mut cluster);
-        let backup = cluster.folder().join("backup");
-        dfs(&cluster, &format!("backup {backup:?}"));
-        dfs(&cluster, "cold after 0s");
-        until_files(&cluster, 0..6, (0, 6));
+    /// Replaces the master by a backup. The mount stays down.
+    fn restore(cluster: &mut Cluster, backup: &std::path::Path) {
         cluster.mounts[0].leave();
         cluster.master.kill();
         cluster.minions.iter_mut().for_each(|minion| minion.kill());
@@ -115,6 +109,30 @@ mod waiting {
             .push("--spare-unknown-for=1s".into());
         cluster.start_master();
         (0..6).for_each(|minion| cluster.start_minion(minion));
+    }
+
+    #[test]
+    fn a_master_from_before_the_decoding_adopts_the_copies() {
+        let mut cluster = coded(6, 6);
+        let backup = cluster.folder().join("backup");
+        dfs(&cluster, &format!("backup {backup:?}"));
+        dfs(&cluster, "policy set / --cold never");
+        until_files(&cluster, 0..6, (3, 0));
+        restore(&mut cluster, &backup);
+        cluster.mounts[0].start();
+        until_healthy(&cluster);
+        verify(&mut cluster);
+    }
+
+    #[test]
+    fn a_master_from_before_the_coding_adopts_the_stripe() {
+        let mut cluster = cluster(6);
+        write(&mut cluster);
+        let backup = cluster.folder().join("backup");
+        dfs(&cluster, &format!("backup {backup:?}"));
+        dfs(&cluster, "cold after 0s");
+        until_files(&cluster, 0..6, (0, 6));
+        restore(&mut cluster, &backup);
         wait::until(SETTLED, "the adoption", || {
             dfs(&cluster, "locate /file").contains("coded 4+2")
         });

@@ -1,15 +1,18 @@
 //! Tests taking a metadata backup under load and restoring it as a master's data folder.
+//! Files that dfs has moved since must survive that.
 
 use super::{
     BACKUP, CATCH_UP, announce_recovery, documented, fill, refused, restore, verify, wait_standbys,
 };
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    shell, wait,
+    kernel, logs, pattern, shell, wait,
 };
 use std::{
     fs::{self, File},
+    os::unix::fs::FileExt,
     sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
 };
 
 #[test]
@@ -72,4 +75,135 @@ fn a_backup_is_written_under_load_and_restored() {
     verify(&files);
     wait_standbys(&cluster);
     cluster.end();
+}
+
+const PATIENCE: Duration = Duration::from_secs(90);
+const MIB: u64 = 1 << 20;
+
+fn dfs(cluster: &Cluster, arguments: &str) -> String {
+    shell::ok(&cluster.dfs(arguments))
+}
+
+/// The key `backup` of the status.
+fn shown(cluster: &Cluster) -> serde_json::Value {
+    let line = format!("{} 2> /dev/null", cluster.dfs("status --json"));
+    let status = serde_json::from_str::<serde_json::Value>(&shell::run(&line).output);
+    status.unwrap_or_default()["backup"].take()
+}
+
+/// Writes a photo and a database of `bytes`, whose block is open and mostly dead at the backup. Then has
+/// that block sealed and compacted.
+fn compacted_since_a_backup(minion_disk: Option<u64>, bytes: u64) -> Cluster {
+    let shape = Shape {
+        minions: 1,
+        copies: 1,
+        minion_disk,
+        snapshots: false,
+        ..Shape::default()
+    };
+    let mut cluster = Cluster::of(shape.with_short_terms());
+    announce_recovery(&mut cluster);
+    pattern::write(&cluster.path().join("photo"), 1, 200_000).expect("is written");
+    let file = File::create(cluster.path().join("database")).expect("is made");
+    for mut pages in [vec![0; 16 << 10], vec![0; 12 << 10]] {
+        // Small flushes in no order share the photo's block.
+        for at in (0..bytes >> 14).rev().map(|number| number << 14) {
+            pattern::fill(2, at, &mut pages);
+            file.write_all_at(&pages, at).expect("is written");
+            if at.is_multiple_of(256 << 10) {
+                file.sync_all().expect("is synced");
+            }
+        }
+    }
+    drop(file);
+    assert!(shown(&cluster).is_null());
+    dfs(
+        &cluster,
+        &format!("backup {:?}", cluster.folder().join("backup")),
+    );
+    cluster.mounts[0].remount();
+    wait::until(PATIENCE, "the retained source", || {
+        shown(&cluster)["bytes_retained"].as_u64() >= Some(bytes)
+    });
+    cluster
+}
+
+/// Waits until garbage collection has freed a block that became unused after all others.
+fn outwait_garbage(cluster: &mut Cluster) {
+    let (path, before) = (cluster.path().join("garbage"), cluster.status().blocks);
+    pattern::write(&path, 3, MIB).expect("is written");
+    cluster.mounts[0].remount();
+    // The trash would retain a removed file.
+    File::create(path).expect("is emptied");
+    wait::until(PATIENCE, "the collection", || {
+        cluster.status().blocks <= before
+    });
+}
+
+mod waiting {
+    use super::*;
+
+    #[test]
+    fn files_that_were_compacted_and_drained_since_a_backup_survive_its_restore() {
+        let mut cluster = compacted_since_a_backup(None, 4 * MIB);
+        assert!(dfs(&cluster, "status").contains("of moved data for"));
+        // Neither a backup that fails nor a new leader releases the block.
+        let failed = cluster.dfs(&format!("backup {:?}", cluster.folder().join("failed")));
+        refused(
+            &shell::run(&format!(
+                "trap '' XFSZ; (ulimit -f 0; {failed}) 2>&1 | cat; false"
+            )),
+            "too large",
+        );
+        cluster.restart_master();
+        outwait_garbage(&mut cluster);
+        // The backup knows neither this minion nor the block's seal.
+        cluster.add_minion();
+        dfs(&cluster, "minion drain 1 --wait");
+        cluster.mounts[0].leave();
+        cluster.master.kill();
+        let data = cluster.master_data();
+        fs::remove_dir_all(&data).expect("removes");
+        restore(&cluster.folder().join("backup"), "--discard-newer", &data).assert_success();
+        cluster.start_master();
+        cluster.wait_alive();
+        cluster.mounts[0].start();
+        pattern::verify(&cluster.path().join("photo"), 1, 200_000).expect("is whole");
+        pattern::verify(&cluster.path().join("database"), 2, 4 * MIB).expect("is whole");
+        assert_eq!(shown(&cluster)["complete"], true);
+        let is_well = || shell::run(&cluster.dfs("check")).status.success();
+        wait::until(PATIENCE, "the seal of the moved block", is_well);
+        cluster.end();
+    }
+
+    #[test]
+    fn the_next_backup_frees_the_blocks_of_the_last_one() {
+        let cluster = compacted_since_a_backup(None, 4 * MIB);
+        dfs(&cluster, "check");
+        dfs(
+            &cluster,
+            &format!("backup {:?}", cluster.folder().join("next")),
+        );
+        wait::until(PATIENCE, "the collection", || cluster.taken() < 5 * MIB);
+        assert_eq!(shown(&cluster)["bytes_retained"], 0);
+        cluster.end();
+    }
+}
+
+mod waiting_as_root {
+    use super::*;
+
+    #[test]
+    fn the_blocks_of_a_backup_give_way_to_a_write() {
+        let mut cluster = compacted_since_a_backup(Some(300), 16 * MIB);
+        cluster.announce(logs::DISK_FULL);
+        // Writes leave the last 64 MiB of a disk alone.
+        cluster.disks()[0].fill(68 * MIB);
+        let free = || kernel::statfs(cluster.path()).expect("answers").0;
+        wait::until(PATIENCE, "the shortage", || free() < 40 * MIB);
+        assert!(free() > 20 * MIB && shown(&cluster)["given_up_at_unix_s"].is_null());
+        pattern::write(&cluster.path().join("new"), 3, 16 * MIB).expect("fits");
+        assert!(dfs(&cluster, "status").contains("run `dfs backup` again"));
+        cluster.end();
+    }
 }
