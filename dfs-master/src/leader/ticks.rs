@@ -171,8 +171,9 @@ impl Ticks {
         note("eviction", self.eviction.step(snapshots).await);
         note("garbage collection", collect_garbage(repair).await);
         note("compaction", advance_compactions(repair).await);
-        note("fragmentation scan", self.fragmentation.step(repair).await);
         let is_low = snapshots.is_master_low().unwrap_or(true);
+        let scanned = self.fragmentation.step(repair, is_low).await;
+        note("fragmentation scan", scanned);
         note("gathering", self.gathering.step(repair, is_low).await);
         note("block survey", survey(repair).await);
         note("re-replication", advance_copies(repair).await);

@@ -1,6 +1,6 @@
 //! Takes and expires snapshots, collects the versions that none contains, and builds the index of changes.
 
-use super::{offsite, pins, shedding::Shedder, state::SnapshotState};
+use super::{offsite, pace::Pace, pins, shedding::Shedder, state::SnapshotState};
 use crate::{
     folder,
     leadership::{SIZE_LEVEL, TRASH_LEVEL},
@@ -36,6 +36,7 @@ pub(crate) struct Schedule {
     squeezed: Option<Duration>,
     sweep: Sweep,
     shedder: Shedder,
+    pace: Pace,
     is_marked_indexed: bool,
 }
 
@@ -46,7 +47,8 @@ impl Schedule {
         snapshots.forgets.lock().expire(snapshots.now());
         let indexed = self.index(snapshots).await;
         let switched = self.switch_trash(snapshots).await;
-        let shed = self.shedder.step(snapshots, snapshots.now() + SLICE).await;
+        let until = snapshots.now() + SLICE;
+        let shed = self.shedder.step(snapshots, &mut self.pace, until).await;
         let rotated = self.rotate(snapshots).await;
         rotated.and(indexed).and(switched).and(shed)
     }
@@ -141,11 +143,15 @@ impl Schedule {
     async fn collect(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
         let until = snapshots.now() + SLICE;
         for _ in 0..STEPS_MAX * 4 {
+            let Some(limit) = self.pace.rows(snapshots).await? else {
+                break;
+            };
             // The search advances only once its findings are deleted.
-            let mut sweep = self.sweep.clone();
-            let found =
-                snapshots.scan(move |reader| Ok((sweep.step(&reader.view_tables(), PAGE)?, sweep)));
+            let (mut sweep, limit) = (self.sweep.clone(), limit.min(PAGE));
+            let found = snapshots
+                .scan(move |reader| Ok((sweep.step(&reader.view_tables(), limit)?, sweep)));
             let (keys, sweep) = found.await?;
+            self.pace.note(keys.len());
             if !keys.is_empty() {
                 snapshots
                     .change_history(HistoryChange::Collect(keys))
@@ -178,8 +184,10 @@ impl Schedule {
             .map_or(Duration::MAX, |at| now.saturating_sub(at));
         let has_versions =
             snapshots.scan(|reader| Ok(reader.view_tables().any(all::versions().prefix())?));
-        let is_due =
-            waited >= *SQUEEZE_WAIT.start() && snapshots.is_master_low()? && has_versions.await?;
+        let is_due = waited >= *SQUEEZE_WAIT.start()
+            && self.pace.settle(snapshots).await?
+            && snapshots.is_master_low()?
+            && has_versions.await?;
         // The next leader has room for the snapshots.
         if is_due && !crate::space::is_full_alone(&snapshots.space)? {
             let Some(step) = step else {

@@ -1,6 +1,6 @@
 //! Evicts old rows from the masters: those of a quota beyond its bound, and the largest cause's on a full disk.
 
-use super::state::SnapshotState;
+use super::{pace::Pace, state::SnapshotState};
 use crate::space::{Room, is_full_alone};
 use dfs_meta::{
     history::space::{Census, SpaceChange},
@@ -44,10 +44,15 @@ impl Shedder {
     pub(super) async fn step(
         &mut self,
         snapshots: &SnapshotState,
+        pace: &mut Pace,
         until: Duration,
     ) -> Result<(), FsError> {
         if !level::has(&snapshots.reader.view_tables(), Level::SHEDDING)? {
             self.lacks_payer = true;
+            return Ok(());
+        }
+        // Without the room of the last deletions, a cause would pay twice, and then whole snapshots.
+        if self.census.is_none() && snapshots.is_master_low()? && !pace.settle(snapshots).await? {
             return Ok(());
         }
         let is_short = snapshots.is_master_low()? && !is_full_alone(&snapshots.space)?;
@@ -70,7 +75,13 @@ impl Shedder {
                 Some(census) if census.cuts.is_empty() => {
                     self.measure(snapshots, census, is_short, tables).await?
                 }
-                Some(census) => self.shed(snapshots, census, is_short).await?,
+                Some(census) => {
+                    let Some(limit) = pace.rows(snapshots).await? else {
+                        self.census = Some(census);
+                        break;
+                    };
+                    pace.note(self.shed(snapshots, census, limit).await?);
+                }
             }
             if snapshots.now() >= until {
                 break;
@@ -112,13 +123,15 @@ impl Shedder {
         Ok(())
     }
 
+    /// Deletes at most about `limit` rows, and returns their number.
     async fn shed(
         &mut self,
         snapshots: &SnapshotState,
         mut census: Box<Census>,
-        is_short: bool,
-    ) -> Result<(), FsError> {
-        let found = snapshots.scan(move |reader| Ok((census.shed(&reader.view_tables())?, census)));
+        limit: usize,
+    ) -> Result<usize, FsError> {
+        let found =
+            snapshots.scan(move |reader| Ok((census.shed(&reader.view_tables(), limit)?, census)));
         let ((shed, causes), census) = found.await?;
         for inode in causes {
             if self.recorded.insert(inode) {
@@ -134,15 +147,11 @@ impl Shedder {
                     .await?;
             }
         }
-        if !shed.deleted.is_empty() {
+        let rows = shed.deleted.len();
+        if rows > 0 {
             snapshots.change_space(SpaceChange::Shed(shed)).await?;
         }
-        if census.is_scanning() {
-            self.census = Some(census);
-        } else if is_short {
-            // Only a checkpoint shows the freed pages. Without it, the cause would pay twice.
-            snapshots.checkpoint().await?;
-        }
-        Ok(())
+        self.census = census.is_scanning().then_some(census);
+        Ok(rows)
     }
 }

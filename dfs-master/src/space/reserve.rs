@@ -93,6 +93,11 @@ impl Reserve {
         ((self.held + self.room.reusable).min(self.full), self.full)
     }
 
+    /// Whether the file has no space left to release.
+    pub fn is_released(&self) -> bool {
+        self.held == 0
+    }
+
     /// Whether further old versions would take the log's part of the disk.
     pub fn is_exhausted(&self) -> bool {
         self.read_only && self.held == 0 && self.room.bytes() < low_water(self.full) / 2

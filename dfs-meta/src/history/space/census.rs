@@ -163,7 +163,7 @@ impl Census {
     /// Measures one step's rows.
     pub fn measure(&mut self, read: &impl Rows) -> Result<(), Damage> {
         let pinned = untouchable(read, self.is_short)?;
-        self.after = scan(read, self.after, &pinned, |old| {
+        self.after = scan(read, (self.after, usize::MAX), &pinned, |old| {
             if pins::within(&self.snapshots, &old.during).is_empty() {
                 return Ok(());
             }
@@ -256,11 +256,15 @@ impl Census {
         true
     }
 
-    /// Finds the rows of the cuts among one step's rows. Also returns their causes.
-    pub fn shed(&mut self, read: &impl Rows) -> Result<(Shed, BTreeSet<InodeId>), Damage> {
+    /// Finds the rows of the cuts among one step's rows, at most `limit`. Also returns their causes.
+    pub fn shed(
+        &mut self,
+        read: &impl Rows,
+        limit: usize,
+    ) -> Result<(Shed, BTreeSet<InodeId>), Damage> {
         let pinned = untouchable(read, self.is_short)?;
         let (mut shed, mut causes) = (Shed::new(self.is_short), BTreeSet::new());
-        self.after = scan(read, self.after, &pinned, |old| {
+        self.after = scan(read, (self.after, limit), &pinned, |old| {
             let quota = old
                 .owner
                 .quota

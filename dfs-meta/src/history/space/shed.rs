@@ -127,11 +127,11 @@ impl Owner {
     }
 }
 
-/// Visits one step's versions `after` a key, and calls `each` with those that may leave beside the
+/// Visits one step's versions `after` a key, at most `limit`, and calls `each` with those that may leave beside the
 /// `pinned` snapshots. Returns the key after which more may follow.
 pub(super) fn scan(
     read: &impl Rows,
-    after: Option<KeyBytes>,
+    (after, limit): (Option<KeyBytes>, usize),
     pinned: &[u32],
     mut each: impl FnMut(OldRow<'_>) -> Result<(), Damage>,
 ) -> Result<Option<KeyBytes>, Damage> {
@@ -161,7 +161,7 @@ pub(super) fn scan(
             })?;
         }
         visited += 1;
-        if visited < STEP_ROWS {
+        if visited < STEP_ROWS.min(limit) {
             return Ok(ControlFlow::Continue(()));
         }
         next = Some(Key::Version { of, until }.bytes());

@@ -85,6 +85,46 @@ fn a_fresh_removal_outlasts_the_smaller_old_contents_of_its_quota() {
 mod as_root {
     use super::*;
     use dfs_tests::{cluster::Shape, logs};
+    use std::fs;
+
+    /// The image's old rows lie on all pages of the tables, and the disk has no room for copies of those.
+    #[test]
+    fn an_image_pays_for_a_crowded_master_which_stays_writable_and_expires_no_snapshot() {
+        let cluster = Cluster::of(Shape {
+            master: vec!["--reserve=1MiB".into(), "--log-segment=1MiB".into()],
+            master_disk: Some(96),
+            snapshots: false,
+            ..Shape::default()
+        });
+        run(
+            &cluster,
+            "seq 9999 > thesis; truncate -s 4M image; sync thesis; dfs snapshot create
+            writer 'os.remove(\"thesis\")'
+            for n in $(seq 12); do
+                writer \"import random; f = os.open('image', os.O_WRONLY); [os.pwrite(f, b'$n' * 16, at << 10) for at in random.sample(range(4096), 2000)]; os.fsync(f)\"
+                dfs snapshot create; dfs snapshot space
+            done",
+        );
+        let log = || fs::read_to_string(cluster.master.log()).expect("reads");
+        let has_shrunk = || log().contains("rewrote the tables");
+        wait::until(PATIENCE, "the return of the free pages", has_shrunk);
+        let snapshots = run(&cluster, "set +x; dfs snapshot list | wc -l");
+        cluster.disks()[0].fill(700 << 10);
+        let evicted = "says 'of /image, for space' dfs status";
+        wait::until(PATIENCE, "the eviction", || holds(&cluster, evicted));
+        let has_paid = "dfs snapshot space | grep -E '^ *([0-9.]+ KiB|1\\... MiB) +- +/image'";
+        wait::until(PATIENCE, "its end", || holds(&cluster, has_paid));
+        assert_eq!(
+            run(&cluster, "set +x; dfs snapshot list | wc -l"),
+            snapshots
+        );
+        run(
+            &cluster,
+            "dfs undo thesis; seq 9999 | cmp - thesis; dfs check",
+        );
+        assert!(!log().contains("expiring snapshots early"));
+        cluster.end();
+    }
 
     #[test]
     fn the_file_with_most_old_rows_pays_for_a_full_master() {
