@@ -4,7 +4,7 @@ use super::{
     cells::{Call, Cell, MODE, Moment, Value},
     colleague::Colleague,
     model::{COUNTER_START, Entry, HEAD},
-    writes::{Removal, runs},
+    writes::{Removal, mix, runs},
 };
 use crate::{
     book::below,
@@ -102,7 +102,8 @@ impl Colleague {
                 file.read_kept(0, 1 << 14),
             )
             .await?;
-        if old.is_empty() || pages.invalidated.is_cancelled() {
+        let may_tear = self.world.shared().writes.may_tear(&old);
+        if old.is_empty() || may_tear || pages.invalidated.is_cancelled() {
             return None;
         }
         let (number, bytes) = self
@@ -201,7 +202,7 @@ impl Colleague {
         let old = self.call("read of the counter", read(&file, 0, 8)).await?;
         let new = runs(&old).first().map_or(COUNTER_START, |run| run.0 + 1);
         let what = format!("count to {new}");
-        self.call(&what, file.write(Some(0), &new.to_le_bytes(), false))
+        self.call(&what, file.write(Some(0), &mix(new).to_le_bytes(), false))
             .await?;
         self.note_unsent(6);
         sleep(Duration::from_millis(below(20) as u64)).await;

@@ -77,11 +77,18 @@ pub(super) struct Writes {
     pub(super) removals: Vec<Removal>,
 }
 
+/// Converts a number to its word, and back. Both low bytes then vary, so few words share one.
+pub(super) fn mix(number: u64) -> u64 {
+    number ^ ((number & 0xff) << 8)
+}
+
 /// Splits content into runs of one word: `(word, start, end)`.
 pub(super) fn runs(bytes: &[u8]) -> Vec<(u64, usize, usize)> {
     let mut runs: Vec<(u64, usize, usize)> = Vec::new();
     for (at, word) in (0..).step_by(8).zip(bytes.chunks(8)) {
-        let word = word.try_into().map_or(u64::MAX, u64::from_le_bytes);
+        let word = word
+            .try_into()
+            .map_or(u64::MAX, |word| mix(u64::from_le_bytes(word)));
         match runs.last_mut() {
             Some((last, _, end)) if *last == word => *end += 8,
             _ => runs.push((word, at, at + 8)),
@@ -116,7 +123,15 @@ impl Writes {
             ..Write::default()
         };
         self.all.insert(number, write);
-        Some((number, number.to_le_bytes().repeat(len / 8)))
+        Some((number, mix(number).to_le_bytes().repeat(len / 8)))
+    }
+
+    /// Whether the next write would leave a byte of an `old` word or of a hole as it is. A merge of
+    /// mapped pages would then combine its word with that of a concurrent write.
+    pub(super) fn may_tear(&self, old: &[u8]) -> bool {
+        let next = mix(self.all.len() as u64 + 1).to_le_bytes();
+        let mut words = old.chunks_exact(8).chain([&[0; 8][..]]);
+        words.any(|word| word[0] == next[0] || word[1] == next[1])
     }
 
     pub(super) fn get(&mut self, number: u64) -> &mut Write {
