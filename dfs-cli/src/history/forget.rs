@@ -159,7 +159,7 @@ async fn report(target: &Target, erased: &Erased, out: &mut dyn Write) -> Result
 
 /// Whether some data is known to be coded.
 async fn has_stripes(target: &Target) -> bool {
-    let is_known = target.admin.has_upkeep();
+    let is_known = target.admin.has_upkeep() || target.admin.relayed.is_some();
     let condition = OptionFuture::from(is_known.then(|| target.admin.condition(false))).await;
     let cold = condition.and_then(|condition| condition.ok()?.cold);
     cold.is_some_and(|cold| !cold.shapes.is_empty())

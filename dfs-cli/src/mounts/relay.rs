@@ -70,7 +70,8 @@ pub(crate) async fn relay(point: &Path) -> Option<Revised<AdminClient>> {
             && (!proves || prove(&mut stream, point).await.is_ok())
         {
             let link = Link::other(stream, &point.to_string_lossy());
-            // These links have no handshake. Mounts of revision 0 have only the plain socket.
+            // These links have no handshake. Mounts of revision 0 have only the plain socket,
+            // and the other socket proves only revision 1. Callers must try each later call.
             let (client, revision) = (AdminClient::over(link), proves.into());
             return Some(Revised { client, revision });
         }

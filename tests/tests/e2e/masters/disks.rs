@@ -13,6 +13,9 @@ use std::{path::Path, time::Duration};
 
 const WRITE: &str = "seq 100000 > mnt/dfs/numbers; sync mnt/dfs/numbers";
 
+/// A copy of the command, run by a user whose requests the mount relays.
+const KEYLESS: &str = "cd mnt/dfs; setpriv --reuid 11 --regid 11 --clear-groups ../../dfs";
+
 /// A frozen file system, until this is dropped.
 struct Frozen<'a>(&'a Path);
 
@@ -53,6 +56,9 @@ mod waiting_as_root {
         b.until("dfs status | grep 'The disk of master a takes'");
         b.until(&format!("dfs status --json | grep {}", kind::MASTER_BEHIND));
         b.until("dfs master list | grep '^a .* behind'");
+        b.ok("cp $(command -v dfs) .");
+        b.until(&format!("{KEYLESS} status --json | grep '\"behind\": \"'"));
+        b.ok(&format!("{KEYLESS} disk list b | grep -E ' (fast|slow) '"));
         b.fails("dfs machine can-stop", "writes need 2 minions");
         drop(frozen);
         b.until("dfs status --check");
