@@ -8,7 +8,15 @@ use crate::{
 };
 use dfs_host::settings::paths;
 use nix::unistd::geteuid;
-use std::{ffi::OsString, fs, io, path::PathBuf, time::Duration};
+use std::{
+    ffi::{OsStr, OsString},
+    fs, io,
+    path::PathBuf,
+    time::Duration,
+};
+
+/// The default of systemd's services.
+const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A timer and its service.
 pub(crate) struct Timer {
@@ -21,10 +29,17 @@ fn is_possible() -> bool {
     geteuid().is_root() && paths::root().is_none() && has_units()
 }
 
+/// Escapes a text for the double quotes of a unit.
+fn escaped(text: &OsStr) -> String {
+    text.as_encoded_bytes()
+        .escape_ascii()
+        .to_string()
+        .replace('%', "%%")
+}
+
 /// Quotes a word for `ExecStart`.
 fn unit_word(word: &OsString) -> String {
-    let escaped = word.as_encoded_bytes().escape_ascii().to_string();
-    format!("\"{}\"", escaped.replace('%', "%%").replace('$', "$$"))
+    format!("\"{}\"", escaped(word).replace('$', "$$"))
 }
 
 impl Timer {
@@ -33,6 +48,17 @@ impl Timer {
         let why =
             format!("a timer needs root and systemd; add --no-timer, and run {command} from cron");
         is_possible().then_some(()).ok_or(Failure::Declined(why))
+    }
+
+    /// The line of a service with which it finds the same `programs` as this process.
+    pub(crate) fn path_with(programs: &[&str]) -> String {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let has_one = |folder: &PathBuf| programs.iter().any(|name| folder.join(name).is_file());
+        let folders =
+            std::env::split_paths(&path).filter(|folder| folder.is_absolute() && has_one(folder));
+        let own =
+            String::from_iter(folders.map(|folder| format!("{}:", escaped(folder.as_os_str()))));
+        format!("Environment=\"PATH={own}{SYSTEM_PATH}\"\n")
     }
 
     fn file(&self, kind: &str) -> PathBuf {

@@ -124,6 +124,10 @@ fn backup(value: &Value, notes: &[&Value]) -> Option<Backup> {
 
 pub(super) async fn listing(restic: &Restic) -> Result<Listing, Fault> {
     let said = restic.call(&["snapshots", "--no-lock"], STALL).await?;
+    // restic omits a backup that it could not fetch, and exits with 0.
+    if said.signs.has_broken_link {
+        return Err(restic.fault(&said));
+    }
     let listed = said.values().find_map(|value| value.as_array().cloned());
     let mut listed =
         listed.ok_or_else(|| Fault::new("restic has printed no list of backups", said.errors()))?;

@@ -18,21 +18,35 @@ use std::{
 const REPOSITORY: &str = "RESTIC_REPOSITORY";
 const PASSWORD: &str = "RESTIC_PASSWORD";
 
-/// The kinds of repository besides a folder, each with the beginning of its variables.
-const SCHEMES: [(&str, Option<&str>); 8] = [
-    ("s3", Some("AWS_")),
-    ("sftp", None),
-    ("rest", Some("RESTIC_REST_")),
-    ("b2", Some("B2_")),
-    ("azure", Some("AZURE_")),
-    ("gs", Some("GOOGLE_")),
-    ("swift", Some("OS_")),
-    ("rclone", Some("RCLONE_CONFIG_")),
+/// The kinds of repository besides a folder. Each has the beginning of its credentials, which only
+/// the key provides, and the beginnings of its options, which the environment may add to a key.
+const SCHEMES: [(&str, Option<&str>, &[&str]); 8] = [
+    ("s3", Some("AWS_"), &["RESTIC_AWS_"]),
+    ("sftp", None, &[]),
+    ("rest", Some("RESTIC_REST_"), &[]),
+    ("b2", Some("B2_"), &[]),
+    ("azure", Some("AZURE_"), &[]),
+    ("gs", Some("GOOGLE_"), &[]),
+    ("swift", Some("OS_"), &["ST_AUTH", "ST_USER", "ST_KEY"]),
+    ("rclone", Some("RCLONE_CONFIG_"), &["RCLONE_"]),
 ];
 
+/// The options of every repository.
+const TUNING: [&str; 2] = ["RESTIC_COMPRESSION", "RESTIC_PACK_SIZE"];
+/// The options of each storage with credentials, besides the proxies. All of those use HTTP.
+const TLS: [&str; 3] = [CLIENT_CERTIFICATE, "SSL_CERT_FILE", "SSL_CERT_DIR"];
+/// Another site has other proxies, so the environment overrides them. It may spell them in lower case.
+const PROXIES: [&str; 3] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"];
+
 const CERTIFICATE: &str = "RESTIC_CACERT";
+const CLIENT_CERTIFICATE: &str = "RESTIC_TLS_CLIENT_CERT";
 /// The variables that name a file. Another machine has it elsewhere, so the environment overrides them.
-const FILES: [&str; 2] = [CERTIFICATE, "GOOGLE_APPLICATION_CREDENTIALS"];
+const FILES: [&str; 4] = [
+    CERTIFICATE,
+    CLIENT_CERTIFICATE,
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "RCLONE_CONFIG",
+];
 
 const HEAD: &str = "\
 # The key to off-site backups of dfs. Store it away from those machines, and keep it secret.
@@ -47,17 +61,41 @@ const BYTES_MAX: u64 = 64 << 10;
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Key(pub(super) BTreeMap<String, String>);
 
-/// Whether restic would read this variable to choose or reach a repository.
+/// Whether restic may get this variable only from the key. The caller's `RESTIC_HOST` would hide all backups.
 pub(super) fn is_restics(name: &str) -> bool {
-    is_storages(name) || name.starts_with(REPOSITORY) || name.starts_with(PASSWORD)
+    is_credential(name) || name.starts_with("RESTIC_") && name != "RESTIC_CACHE_DIR"
 }
 
-fn is_storages(name: &str) -> bool {
+fn is_credential(name: &str) -> bool {
     name == CERTIFICATE
         || SCHEMES
             .iter()
-            .flat_map(|(_, start)| start)
+            .flat_map(|(_, start, _)| start)
             .any(|start| name.starts_with(start))
+}
+
+/// Whether a variable is an option of a repository with this scheme.
+fn is_option(scheme: &str, name: &str) -> bool {
+    let is_own = SCHEMES.iter().any(|(known, credentials, starts)| {
+        let is_of_http = credentials.is_some() && (TLS.contains(&name) || PROXIES.contains(&name));
+        *known == scheme && (is_of_http || starts.iter().any(|start| name.starts_with(start)))
+    });
+    TUNING.contains(&name) || is_own && !is_credential(name)
+}
+
+/// The variables of this process that a line of a key can hold.
+fn environment() -> BTreeMap<String, String> {
+    let mut all = BTreeMap::from_iter(
+        std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok())),
+    );
+    for name in PROXIES {
+        if let Some(value) = all.remove(&name.to_lowercase()) {
+            all.entry(name.to_owned()).or_insert(value);
+        }
+    }
+    all.retain(|_, value| !value.contains(char::is_control));
+    all
 }
 
 /// The copy on a machine that makes backups.
@@ -76,16 +114,12 @@ impl Key {
         let mut all = BTreeMap::new();
         let repository = match scheme {
             Some("local") => return Key::generate(&repository["local:".len()..]),
-            Some(scheme) if SCHEMES.iter().any(|(known, _)| *known == scheme) => {
+            Some(scheme) if SCHEMES.iter().any(|(known, ..)| *known == scheme) => {
                 let start = SCHEMES
                     .iter()
-                    .find_map(|(known, start)| start.filter(|_| *known == scheme));
-                let known = std::env::vars_os().filter_map(|(name, value)| {
-                    name.into_string().ok().zip(value.into_string().ok())
-                });
-                all.extend(known.filter(|(name, value)| {
+                    .find_map(|(known, start, _)| start.filter(|_| *known == scheme));
+                all.extend(environment().into_iter().filter(|(name, _)| {
                     start.is_some_and(|start| name.starts_with(start) || name == CERTIFICATE)
-                        && !value.contains(char::is_control)
                 }));
                 repository.to_owned()
             }
@@ -109,7 +143,20 @@ impl Key {
             (REPOSITORY.to_owned(), repository),
             (PASSWORD.to_owned(), password),
         ]);
-        Key(all).with_files()
+        Key(all).with_options(environment()).with_files()
+    }
+
+    /// Adds the options that the key lacks. Keys of 0.5.0 and earlier have none, and rely on the environment.
+    fn with_options(mut self, environment: BTreeMap<String, String>) -> Key {
+        let repository = self.0[REPOSITORY].clone();
+        let scheme = repository.split_once(':').map_or("", |(scheme, _)| scheme);
+        for (name, value) in environment {
+            let is_open = PROXIES.contains(&name.as_str()) || !self.0.contains_key(&name);
+            if is_open && is_option(scheme, &name) {
+                self.0.insert(name, value);
+            }
+        }
+        self
     }
 
     /// Takes the paths of files from the environment, and checks that they exist.
@@ -154,6 +201,7 @@ impl Key {
         }
         Key::parse(&read_text(path)?)
             .map_err(declined)?
+            .with_options(environment())
             .with_files()
     }
 
@@ -170,7 +218,11 @@ impl Key {
     /// The error never quotes a line, which may hold a secret.
     fn parse(text: &str) -> Result<Key, String> {
         let mut all = BTreeMap::new();
-        let is_known = |name: &str| is_storages(name) || [REPOSITORY, PASSWORD].contains(&name);
+        let is_known = |name: &str| {
+            is_credential(name)
+                || [REPOSITORY, PASSWORD].contains(&name)
+                || SCHEMES.iter().any(|(scheme, ..)| is_option(scheme, name))
+        };
         let open = |line| {
             format!(
                 ":{line}: a quote is not closed; use the whole file that `dfs offsite init` wrote"
@@ -276,6 +328,45 @@ mod tests {
                 "{}",
                 bytes.escape_ascii()
             );
+        }
+    }
+
+    #[test]
+    fn the_environment_adds_only_options_of_the_storage_to_a_key() {
+        let options =
+            "RESTIC_TLS_CLIENT_CERT RESTIC_AWS_ASSUME_ROLE_ARN ST_KEY RCLONE_CONFIG HTTPS_PROXY";
+        let others = "AWS_PROFILE RCLONE_CONFIG_FAR_TYPE RESTIC_CACERT RESTIC_HOST RESTIC_PASSWORD";
+        let names = options.split(' ').chain(others.split(' '));
+        let environment =
+            BTreeMap::from_iter(names.map(|name| (name.to_owned(), "added".to_owned())));
+        for (repository, lines, expected) in [
+            ("/folder", "", ""),
+            ("sftp:h:/r", "", ""),
+            (
+                "s3:h/r",
+                "",
+                "HTTPS_PROXY RESTIC_AWS_ASSUME_ROLE_ARN RESTIC_TLS_CLIENT_CERT",
+            ),
+            ("swift:c:/", "", "HTTPS_PROXY RESTIC_TLS_CLIENT_CERT ST_KEY"),
+            (
+                "swift:c:/",
+                "ST_KEY=own\nHTTPS_PROXY=old",
+                "HTTPS_PROXY RESTIC_TLS_CLIENT_CERT",
+            ),
+            (
+                "rclone:far:",
+                "",
+                "HTTPS_PROXY RCLONE_CONFIG RESTIC_TLS_CLIENT_CERT",
+            ),
+        ] {
+            let key = Key::parse(&format!("{REPOSITORY}={repository}\n{PASSWORD}=p\n{lines}"));
+            let key = key.unwrap().with_options(environment.clone());
+            let added = key.0.iter().filter(|(_, value)| *value == "added");
+            assert_eq!(
+                Vec::from_iter(added.map(|(name, _)| name.as_str())).join(" "),
+                expected
+            );
+            assert!(Key::parse(&key.text()).unwrap() == key);
         }
     }
 

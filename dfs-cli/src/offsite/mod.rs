@@ -12,6 +12,7 @@ mod run;
 mod save;
 mod settings;
 mod setup;
+mod signs;
 mod upkeep;
 
 pub(crate) use command::run;

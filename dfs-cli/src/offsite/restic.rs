@@ -1,6 +1,9 @@
 //! Runs restic with a deadline, and turns its exit codes into remedies. Secrets pass only in variables.
 
-use super::key::{Key, is_restics};
+use super::{
+    key::{Key, is_restics},
+    signs::Signs,
+};
 use crate::{failure::Failure, text::printable};
 use dfs_host::{
     progress::{Progress, Unit},
@@ -9,7 +12,7 @@ use dfs_host::{
 use dfs_proto::service::OffsiteProgress;
 use nix::{
     sys::signal::{Signal, kill},
-    unistd::{AccessFlags, Pid, access, geteuid},
+    unistd::{AccessFlags, Pid, User, access, geteuid},
 };
 use serde_json::Value;
 use std::{
@@ -95,8 +98,7 @@ pub(super) struct Said {
     pub(super) unread: (Vec<String>, u64),
     /// The id of a backup for each failed attempt to delete it.
     undeleted: Vec<String>,
-    /// Whether the storage has refused a file.
-    pub(super) has_failed_to_save: bool,
+    pub(super) signs: Signs,
     pub(super) code: i32,
 }
 
@@ -119,13 +121,6 @@ impl Said {
     }
 
     fn note_error(&mut self, line: &str) {
-        let signs = [
-            "unable to save",
-            "unable to create lock",
-            "Save(",
-            "no space left",
-        ];
-        self.has_failed_to_save |= signs.iter().any(|sign| line.contains(sign));
         let value: Value = serde_json::from_str(line).unwrap_or_default();
         let message = value["message"]
             .as_str()
@@ -138,6 +133,8 @@ impl Said {
             self.unread
                 .0
                 .extend((self.unread.0.len() < ERRORS_MAX).then(|| item.to_owned()));
+        } else {
+            self.signs.note(message.unwrap_or(line));
         }
         let lines = message
             .unwrap_or(line)
@@ -148,6 +145,14 @@ impl Said {
             .extend(lines.map(|line| printable(line.as_bytes())));
         self.errors
             .drain(..self.errors.len().saturating_sub(ERRORS_MAX));
+    }
+
+    /// Drops the verdict and the advice of a check, which would send the reader to a needless repair.
+    pub(super) fn without_verdict(mut self) -> Said {
+        let words = ["amaged", "restic repair", "contains errors"];
+        self.errors
+            .retain(|line| !words.iter().any(|word| line.contains(word)));
+        self
     }
 
     pub(super) fn errors(&self) -> String {
@@ -188,15 +193,28 @@ pub(super) struct Restic {
     pub(super) upload_max: u64,
     pub(super) progress: watch::Sender<OffsiteProgress>,
     has_feature: bool,
+    /// Whether restic gets only the environment of a timer's run.
+    is_bare: bool,
+}
+
+/// The program, without the caller's own settings for restic. One that `is_bare` inherits only `PATH`.
+fn program(is_bare: bool) -> Command {
+    let mut command = Command::new("restic");
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(is_restics) || is_bare && name != "PATH" {
+            command.env_remove(name);
+        }
+    }
+    // `sudo -E` leaves the home of another user, with credentials that a timer never sees.
+    if is_bare && let Ok(Some(user)) = User::from_uid(geteuid()) {
+        command.env("HOME", user.dir);
+    }
+    command
 }
 
 /// The output of a command that needs no repository.
 fn describe(command: &str) -> String {
-    let said = Command::new("restic")
-        .arg(command)
-        .env_remove("RESTIC_FEATURES")
-        .stdin(Stdio::null())
-        .output();
+    let said = program(false).arg(command).stdin(Stdio::null()).output();
     said.map(|said| String::from_utf8_lossy(&said.stdout).into_owned())
         .unwrap_or_default()
 }
@@ -227,6 +245,7 @@ impl Restic {
                 upload_max: 0,
                 progress: watch::Sender::default(),
                 has_feature: describe("features").contains(FEATURE),
+                is_bare: false,
             }),
             false => Err(Fault::new(
                 "restic 0.17.1 or later is missing",
@@ -238,13 +257,16 @@ impl Restic {
         }
     }
 
+    /// Like [`Restic::with`], for the trial of a key. A timer has no SSH agent or other variables of a login.
+    pub(super) fn as_in_timer(key: Key) -> Result<Restic, Fault> {
+        Ok(Restic {
+            is_bare: true,
+            ..Restic::with(key)?
+        })
+    }
+
     fn spawn(&self, words: &[&str], folder: &Path) -> std::io::Result<Child> {
-        let mut command = Command::new("restic");
-        for (name, _) in
-            std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_restics))
-        {
-            command.env_remove(name);
-        }
+        let mut command = program(self.is_bare);
         if geteuid().is_root() {
             command.env("RESTIC_CACHE_DIR", paths::rooted("/var/cache/dfs"));
         } else if std::env::home_dir().is_none_or(|home| access(&home, AccessFlags::W_OK).is_err())
@@ -322,7 +344,7 @@ impl Restic {
                 None => break,
                 Some((true, line)) => {
                     said.note_error(&line);
-                    if said.ends_deletions(&line) {
+                    if said.ends_deletions(&line) || said.signs.take_futile_retry() {
                         child.interrupt();
                     }
                     continue;
@@ -352,9 +374,22 @@ impl Restic {
     }
 
     pub(super) fn require(&self, said: Said) -> Result<Said, Fault> {
+        match said.code {
+            0 => Ok(said),
+            _ => Err(self.fault(&said)),
+        }
+    }
+
+    /// The cause and the remedy of a failed call.
+    pub(super) fn fault(&self, said: &Said) -> Fault {
         let repository = self.key.repository();
-        let (kind, detail) = match said.code {
-            0 => return Ok(said),
+        // restic calls the password wrong if it could not fetch the keys.
+        let code = if said.signs.has_broken_link {
+            FAILED
+        } else {
+            said.code
+        };
+        let (kind, detail) = match code {
             NO_REPOSITORY => (
                 "there is no repository",
                 format!(
@@ -377,7 +412,14 @@ impl Restic {
             _ if said.errors().contains("start the sftp session") => (
                 "the SFTP login has failed",
                 format!(
-                    "root must log in to {repository} without a prompt; try `sudo sftp USER@HOST`{}",
+                    "root must log in to {repository} without a prompt or an agent; try `sudo sftp USER@HOST`{}",
+                    said.errors()
+                ),
+            ),
+            _ if said.signs.has_broken_link => (
+                "the link to the storage has broken",
+                format!(
+                    "check the network to {repository}, and repeat this{}",
                     said.errors()
                 ),
             ),
@@ -386,10 +428,10 @@ impl Restic {
                 format!("exit code {} with {repository}{}", said.code, said.errors()),
             ),
         };
-        Err(Fault {
-            code: Some(said.code),
+        Fault {
+            code: Some(code),
             ..Fault::new(kind, detail)
-        })
+        }
     }
 
     /// The id of the repository, within the deadline of a first contact.

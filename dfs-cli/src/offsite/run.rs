@@ -89,6 +89,21 @@ fn has_passed(interval: Duration, since: Timestamp, now: Timestamp) -> bool {
     since.after(interval) <= now || since.is_far_after(now)
 }
 
+fn is_damaged(state: &Offsite) -> bool {
+    state.checked.is_some_and(|(_, is_intact)| !is_intact)
+}
+
+/// Whether an earlier run may have left an upload, and the index may be rewritten for it.
+///
+/// Any failure counts, because the attempts during an outage replace the record of the upload's own.
+/// A new index needs deletions, and that of a damaged repository is left to the administrator.
+fn may_resume(state: &Offsite) -> bool {
+    let failure = state.failure.as_ref().map(|(_, why)| why);
+    let refuses =
+        failure.is_some_and(|why| upkeep::UNDELETED.iter().any(|kind| why.contains(kind)));
+    (failure.is_some() || !state.abandoned.is_empty()) && !refuses && !is_damaged(state)
+}
+
 /// Runs `dfs offsite run`.
 pub(super) async fn run(args: &args::OffsiteRun, out: &mut dyn Write) -> Result<(), Failure> {
     let (folder, key, master) = (private::folder()?, Key::chosen(None)?, &args.master);
@@ -240,6 +255,8 @@ impl Work<'_> {
             upkeep::release_reserve(restic);
             self.note(upkeep::expire(restic, host, keep, times).await, true);
             self.result.has_pruned = self.note(upkeep::prune(restic).await, true);
+        } else if keep.is_some() && may_resume(&self.state) {
+            upkeep::adopt_uploads(restic).await;
         }
         upkeep::hold_reserve(restic);
         let (run, excluded) = (&self.run, &self.details.options.excluded);
@@ -250,7 +267,7 @@ impl Work<'_> {
             host,
             run,
             excluded,
-            is_damaged: self.state.checked.is_some_and(|(_, is_intact)| !is_intact),
+            is_damaged: is_damaged(&self.state),
         }
         .save(&mut self.result)
         .await;

@@ -127,8 +127,8 @@ impl Saving<'_> {
         let said = self.restic.attempt(&words, self.folder, STALL).await?;
         match said.code {
             INCOMPLETE => Ok(said),
-            // After an outage, a prune would only discard the data that the next run can reuse.
-            FAILED if said.has_failed_to_save && self.restic.id().await.is_ok() => {
+            // After any other failure, a prune would only discard the data that the next run can reuse.
+            FAILED if said.signs.lacks_room => {
                 let remedy = "the next run first frees the space of expired and unfinished backups. If that is too little, \
                               add space, or run `sudo dfs offsite join KEY` with --exclude or a lower --keep";
                 Err(Fault::new(FULL, format!("{remedy}{}", said.errors())))

@@ -127,7 +127,7 @@ pub(super) async fn init(args: &args::OffsiteInit, out: &mut dyn Write) -> Resul
     let path = std::path::absolute(&args.key).map_err(machine("name the key"))?;
     let (shown, restic) = (
         shell_word(&args.key),
-        Restic::with(Key::generate(&args.repository)?)?,
+        Restic::as_in_timer(Key::generate(&args.repository)?)?,
     );
     place::refuse_mounted(&path).and_then(|()| place::refuse_bare(&path, None))?;
     if path.symlink_metadata().is_ok() || path == key::installed() {
@@ -169,7 +169,7 @@ pub(super) async fn init(args: &args::OffsiteInit, out: &mut dyn Write) -> Resul
 }
 
 pub(super) async fn join(args: &args::OffsiteJoin, out: &mut dyn Write) -> Result<(), Failure> {
-    let restic = Restic::with(Key::load(&args.key)?)?;
+    let restic = Restic::as_in_timer(Key::load(&args.key)?)?;
     let state = check_machine(&args.schedule, &restic.key).await?;
     let options = options(&args.schedule).await?;
     schedule(&args.schedule, &restic, (state, options), out).await
@@ -224,9 +224,16 @@ async fn schedule(
         );
     }
     let words = ["offsite", "run", "--if-due"].map(Into::into).to_vec();
-    let asking = ASKING.min(every);
+    let (asking, service) = (
+        ASKING.min(every),
+        Timer::path_with(&["restic", "rclone", "ssh"]),
+    );
     TIMER
-        .install((words, &args.master), "", (Duration::from_secs(1), asking))
+        .install(
+            (words, &args.master),
+            &service,
+            (Duration::from_secs(1), asking),
+        )
         .await?;
     match state {
         None => print(out, format!("the first backup has started; then {plan}")),

@@ -1,9 +1,9 @@
-//! The upkeep of a repository: expiry, prune and check. Each needs restic's exclusive lock.
+//! The upkeep of a repository: expiry, prune, index and check. Each needs restic's exclusive lock.
 
 use super::{
     backups::{self, Backup, COMPLETE, HOST, Listing},
     masters::{change, state},
-    restic::{AT_ONCE, FAILED, Fault, LOCKED, Restic, STALL},
+    restic::{AT_ONCE, FAILED, Fault, LOCKED, Restic, STALL, Said},
 };
 use crate::args;
 use dfs_host::clock::{Clock, SystemClock};
@@ -57,9 +57,17 @@ pub(super) fn release_reserve(restic: &Restic) {
         .map(|folder| fs::remove_file(folder.join(RESERVE)));
 }
 
-fn undeleted(kind: &str, errors: &str) -> Fault {
+/// The kinds of error of a storage that may refuse deletions.
+pub(super) const UNDELETED: [&str; 2] = [UNEXPIRED, UNPRUNED];
+const UNEXPIRED: &str = "expired backups cannot be deleted";
+const UNPRUNED: &str = "the repository cannot be pruned";
+
+fn undeleted(kind: &str, restic: &Restic, said: &Said) -> Fault {
+    if said.signs.has_broken_link {
+        return restic.fault(said);
+    }
     let remedy = "if the storage refuses deletions on purpose, run `sudo dfs offsite join KEY --append-only`";
-    Fault::new(kind, format!("{remedy}{errors}"))
+    Fault::new(kind, format!("{remedy}{}", said.errors()))
 }
 
 /// The ids beyond a retention, among a host's backups that restic's options in `filter` select.
@@ -142,10 +150,7 @@ pub(super) async fn expire(
         .call(&["list", "snapshots", "--no-lock"], STALL)
         .await?;
     match ids.iter().any(|id| left.text.contains(id)) {
-        true => Err(undeleted(
-            "expired backups cannot be deleted",
-            &said.errors(),
-        )),
+        true => Err(undeleted(UNEXPIRED, restic, &said)),
         false => Ok(()),
     }
 }
@@ -156,11 +161,21 @@ pub(super) async fn prune(restic: &Restic) -> Result<(), Fault> {
         let words = [&["prune", "--json=false", AT_ONCE], limit].concat();
         let said = restic.attempt(&words, Path::new("/"), STALL).await?;
         if said.code == FAILED || said.errors().contains("unable to remove") {
-            return Err(undeleted("the repository cannot be pruned", &said.errors()));
+            return Err(undeleted(UNPRUNED, restic, &said));
         }
         restic.require(said)?;
     }
     Ok(())
+}
+
+/// Indexes the data of an unfinished backup, which the next one would otherwise upload again.
+///
+/// restic itself saves its index only every ten minutes. A failure here costs no more than that upload.
+pub(super) async fn adopt_uploads(restic: &Restic) {
+    let words = ["repair", "index", "--json=false", AT_ONCE];
+    if let Err(Fault { kind, .. }) = restic.call(&words, STALL).await {
+        eprintln!("dfs: {kind}, so this backup may repeat the last uploads of an unfinished one");
+    }
 }
 
 /// Verifies the repository's structure, and all or this week's part of its data. Returns the verdict.
@@ -191,10 +206,10 @@ pub(super) async fn check(
         )
         .await?;
     let (is_intact, errors) = (said.code == 0, said.errors());
-    // Any failure has this code. restic loads the index once it has its lock, and an outage is no damage.
-    match said.code == FAILED && said.text.contains("load indexes") {
+    // A disk that has vanished also lacks files.
+    match said.code == FAILED && said.signs.show_damage() {
         true => drop(restic.id().await?),
-        false => drop(restic.require(said)?),
+        false => drop(restic.require(said.without_verdict())?),
     }
     if state.is_some() {
         change(master, OffsiteChange::Checked(is_intact)).await?;

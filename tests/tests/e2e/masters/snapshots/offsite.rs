@@ -196,6 +196,66 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_broken_link_is_neither_a_full_nor_a_damaged_repository_and_costs_no_upload() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        let over = |link: &str, command: &str| {
+            let link = link.replace("SFTP", "/usr/lib/openssh/sftp-server");
+            format!(
+                "printf '#!/bin/bash\\n%s\\nexit 255' '{link}' > bin/ssh; chmod +x bin/ssh; PATH=$PWD/bin:$PATH; {command}"
+            )
+        };
+        let cut = |bytes| format!("exec 3<&0; exec stdbuf -o0 head -c {bytes} < <(SFTP <&3)");
+        let packs = "find far/data -type f ! -name '*temp*'";
+        a.ok("mkdir bin; head -c 24M /dev/urandom > mnt/dfs/file");
+        a.ok(&over(
+            "exec SFTP",
+            "RESTIC_PACK_SIZE=4 dfs offsite init sftp:u@vault:$PWD/far --key k --no-timer",
+        ));
+        let broken = "link to the storage has broken";
+        a.fails(
+            &over("stdbuf -o0 head -c 24M | SFTP", "dfs offsite run"),
+            broken,
+        );
+        a.ok(&format!("{packs} -size +1M | grep . > uploaded"));
+        a.fails(&over("", "dfs offsite run"), "SFTP login");
+        a.ok(&over("exec SFTP", "dfs offsite run"));
+        // No pack is deleted, and none is uploaded twice.
+        a.ok(&format!(
+            "ls $(< uploaded); test $(cat $({packs}) | wc -c) -lt $((25 << 20))"
+        ));
+
+        a.fails(
+            &over(&cut("1M"), "dfs offsite check --all 2>&1 | tee said >&2"),
+            broken,
+        );
+        a.ok("! grep damaged said");
+        // These breaks meet the listings of the keys and the packs, which restic would retry for 15 minutes.
+        for bytes in ["700", "50K"] {
+            a.fails(&over(&cut(bytes), "dfs offsite check"), broken);
+        }
+        await_kind(&a, kind::OFFSITE_DAMAGED, false);
+        a.ok(&over("exec SFTP", "echo new > mnt/dfs/later; dfs offsite run; dfs offsite restore k back; diff -r mnt/dfs back"));
+        for damage in ["truncate -s 9", "rm"] {
+            let check = format!("{damage} $(head -n 1 uploaded); dfs offsite check");
+            a.fails(&over("exec SFTP", &check), "is damaged");
+        }
+    }
+
+    #[test]
+    fn restic_gets_the_environment_of_the_timer_in_init_and_no_setting_of_the_caller() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        a.ok(&format!(
+            r#"mkdir bin; printf '#!/bin/sh\ncase "$*" in *config*) env | sort > %s/seen; esac; exec %s "$@"' $PWD $(command -v restic) > bin/restic
+            chmod +x bin/restic; PATH=$PWD/bin:$PATH; export RESTIC_HOST=laptop
+            HOME=$PWD SSH_AUTH_SOCK=agent RESTIC_COMPRESSION=off {INIT}; grep -x RESTIC_COMPRESSION=off seen; mv seen first
+            env -i PATH="$PATH" HOME=~root DFS_ROOT="$DFS_ROOT" dfs offsite run; grep -v ^DFS_ROOT= seen | diff first -
+            SSH_AUTH_SOCK=agent dfs offsite list | grep complete; grep SSH_AUTH_SOCK seen"#
+        ));
+    }
+
+    #[test]
     fn only_the_first_timer_announces_the_first_backup() {
         shell::ok_in_namespaces(
             r#"mount -t tmpfs tmpfs /run; mkdir -p /run/{systemd/system,upper,work,test/bin}; cd /run/test
@@ -205,6 +265,7 @@ mod waiting_as_root {
             export XDG_STATE_HOME=$PWD/state PATH=$PWD/bin:$DFS_BIN:$PATH
             dfs up m --data data --minions 1; export DFS_MASTER=$(head -n 1 data/master/address)
             dfs offsite init $PWD/repository --key key | grep 'first backup has started'
+            grep "^Environment=.PATH=.*$(dirname "$(command -v restic)"):" /etc/systemd/system/dfs-offsite.service
             dfs offsite join key | grep 'takes its turn'"#,
         );
     }
