@@ -33,6 +33,7 @@ use dfs_host::{
     clock::Clock,
     identity,
     procfs::{self, mounts},
+    report::shell_word,
     settings::paths,
     task,
 };
@@ -253,7 +254,7 @@ pub(super) async fn run(
     process.supervisor.say(&ChildMessage::Stopping);
     drop((notifying, following));
     let outcome = if let Some(result) = unmounted {
-        tracing::info!("{} was unmounted", dir.display());
+        tracing::info!("{} was unmounted", shell_word(dir));
         let panicked = |_| Err(io::Error::other("the session thread panicked"));
         result.unwrap_or_else(panicked).map_err(MountError::Session)
     } else {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{adapter::Adapter, root::Root, settings::Settings};
 use dfs_client::{Dfs, Error, Journal};
-use dfs_host::procfs::mounts;
+use dfs_host::{procfs::mounts, report::shell_word};
 use dfs_proto::{
     error::FsError,
     wire::{Greeting, Keyring, ServiceKind, dial_as},
@@ -167,7 +167,7 @@ async fn await_master(
     if !is_covered {
         blocking(move || Ok(point::cover(&on, &master, &options)?)).await?;
     }
-    tracing::info!("{} is inaccessible until a master answers", dir.display());
+    tracing::info!("{} is inaccessible until a master answers", shell_word(dir));
     supervisor.say(&ChildMessage::Ready);
     supervisor.say(&ChildMessage::Status("waiting for the master".to_owned()));
     let connected = tokio::select! {
@@ -187,7 +187,7 @@ async fn uncovered(dir: &Path) {
     while !mounts::at(dir).is_ok_and(|on_top| on_top.is_none() || on_top != cover) {
         sleep(COVER_POLL).await;
     }
-    tracing::info!("{} was unmounted", dir.display());
+    tracing::info!("{} was unmounted", shell_word(dir));
 }
 
 /// Opens a session with the master. Returns `None` if shutdown comes first.
@@ -305,7 +305,7 @@ async fn announce(settings: &Settings, dir: &Path, usual: u64) -> Option<String>
     let device = device.await.ok().flatten();
     tracing::info!(
         "serving {} from {}",
-        dir.display(),
+        shell_word(dir),
         settings.master.join(", ")
     );
     device

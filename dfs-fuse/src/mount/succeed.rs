@@ -17,7 +17,7 @@ use crate::{
     top,
 };
 use dfs_client::{Dfs, HandoverError, Journal, Resumed, Successor};
-use dfs_host::{settings::Pinned, task, version};
+use dfs_host::{report::shell_word, settings::Pinned, task, version};
 use fuser::{Session, SessionACL};
 use std::{
     fs::{self, File},
@@ -217,7 +217,7 @@ impl<'a> Heir<'a> {
             files = resumption.open_files,
             locks = resumption.locks,
             "{} continues with {}",
-            point.dir().display(),
+            shell_word(point.dir()),
             version::get()
         );
         let connection = Connection::inherit(&point.device, self.abort);

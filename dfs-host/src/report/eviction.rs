@@ -1,6 +1,6 @@
 //! Describes an eviction from the snapshots, for the logs and for `dfs`.
 
-use super::text::count;
+use super::text::{count, printable};
 use crate::settings::show_bytes;
 use dfs_proto::service::{Eviction, EvictionCause};
 
@@ -8,8 +8,7 @@ use dfs_proto::service::{Eviction, EvictionCause};
 pub fn evicted(eviction: &Eviction) -> String {
     let largest = match std::str::from_utf8(&eviction.path) {
         Ok("") => format!("inode {}", eviction.largest),
-        Ok(path) if !path.contains(char::is_control) => path.to_owned(),
-        _ => eviction.path.escape_ascii().to_string(),
+        _ => printable(&eviction.path),
     };
     let size = show_bytes(eviction.bytes);
     if eviction.cause == EvictionCause::Quota(eviction.largest) {

@@ -1,7 +1,7 @@
 //! Formats counts, durations, timestamps and names for display.
 
 use chrono::{DateTime, Datelike};
-use dfs_proto::time::Timestamp;
+use dfs_proto::{name::is_unprintable, time::Timestamp};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// `1 block`, `2 blocks`, `1,234 blocks`.
@@ -62,7 +62,7 @@ pub fn is_snapshot_time(name: &[u8]) -> bool {
 /// Escapes a name where needed to print it on one line.
 pub fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
+        Ok(text) if !text.chars().any(is_unprintable) => text.to_owned(),
         _ => bytes.escape_ascii().to_string(),
     }
 }
@@ -72,7 +72,7 @@ pub fn shell_word(word: impl AsRef<OsStr>) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-:+@%,".contains(letter);
     match word.as_ref().to_str() {
         Some(text) if !text.is_empty() && text.chars().all(is_plain) => text.to_owned(),
-        Some(text) if !text.contains(char::is_control) => {
+        Some(text) if !text.contains(is_unprintable) => {
             format!("'{}'", text.replace('\'', r"'\''"))
         }
         _ => format!("$'{}'", word.as_ref().as_bytes().escape_ascii()),
@@ -90,6 +90,13 @@ mod tests {
         assert_eq!(count(1_234_567, "block"), "1,234,567 blocks");
         let spans = [340, 2150, 300_000, 11_520_000, 187_200_000].map(span);
         assert_eq!(spans, ["340 ms", "2.1 s", "5 min", "3 h 12 min", "2 d 4 h"]);
+    }
+
+    #[test]
+    fn a_name_cannot_reverse_the_line_that_shows_it() {
+        assert_eq!(printable("a\u{202e}b".as_bytes()), r"a\xe2\x80\xaeb");
+        assert_eq!(shell_word("a\u{202e}b"), r"$'a\xe2\x80\xaeb'");
+        assert_eq!(printable("שלום ü".as_bytes()), "שלום ü");
     }
 
     #[test]

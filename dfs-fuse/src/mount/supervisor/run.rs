@@ -13,6 +13,7 @@ use dfs_host::{
     clock::{Clock, SystemClock},
     logs, notify,
     procfs::mounts,
+    report::shell_word,
 };
 use dfs_proto::mount::reload_names;
 use nix::sys::signal::Signal;
@@ -171,7 +172,7 @@ impl Supervisor {
             tracing::error!(
                 pid = self.child.pid.as_raw(),
                 "the process that serves {} has crashed",
-                point.dir().display()
+                shell_word(point.dir())
             );
         }
         if is_over && !has_refused && self.crashes.len() <= CRASHES_MAX.0 {
@@ -185,7 +186,7 @@ impl Supervisor {
         }
         tracing::error!(
             "{} cannot continue: open files get ENOTCONN, and it is mounted anew",
-            point.dir().display()
+            shell_word(point.dir())
         );
         self.abort();
         self.state.lineage.aborts += 1;

@@ -54,6 +54,14 @@ fn mount_dfs_obeys_a_namespace_and_tolerates_options_if_sloppy() {
 }
 
 #[test]
+fn a_mount_point_cannot_add_a_line_to_the_log() {
+    on_a_machine(
+        r#"point=$'n\nforged'; mkdir "$point"; dfs-fuse "$point" --master "$M" 2> log & mount=$!
+        eventually grep serving log; umount -i "$point"; wait $mount; fails grep ^forged log"#,
+    );
+}
+
+#[test]
 fn an_interrupted_dfs_mount_leaves_no_daemon() {
     on_a_machine(
         r#"for signal in INT TERM; do
