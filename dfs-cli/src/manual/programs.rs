@@ -93,7 +93,9 @@ fn mount_script() -> Command {
             "mount(8) runs this program for the types dfs and fuse.dfs. It returns when the mount \
              is ready. Without a terminal, as at boot, it waits 80 s for a master.\n\n\
              A mount by root allows set-user-id programs and devices unless it has the options \
-             nosuid and nodev. The mount does not read /etc/dfs/mount.toml.",
+             nosuid and nodev. The mount does not read /etc/dfs/mount.toml.\n\n\
+             umount(8) runs umount.fuse.dfs. At shutdown, that program waits for the mount's users \
+             and for its flush.",
         )
         .override_usage("mount.dfs MASTER DIR [-o OPTIONS] [-rwvf]")
         .disable_help_flag(true)

@@ -71,7 +71,10 @@ fn fault(option: &str) -> &'static str {
     }
 }
 
-/// Options that user space handles, or that restate a default.
+/// `MS_NOSYMFOLLOW` of Linux 5.10, which nix lacks.
+const NO_SYMLINKS: MsFlags = MsFlags::from_bits_retain(256);
+
+/// Options that user space handles, that restate a default, or that have no effect on FUSE.
 const IGNORED: &[&str] = &[
     "_netdev",
     "acl",
@@ -80,9 +83,16 @@ const IGNORED: &[&str] = &[
     "default_permissions",
     "defaults",
     "group",
+    "iversion",
+    "lazytime",
     "loud",
     "noauto",
     "nofail",
+    "noiversion",
+    "nolazytime",
+    "nomand",
+    "norelatime",
+    "nostrictatime",
     "nouser",
     "owner",
     "silent",
@@ -276,6 +286,8 @@ fn flag(option: &str) -> Option<(MsFlags, bool)> {
         "atime" | "relatime" => (MsFlags::MS_NOATIME, false),
         "nodiratime" => (MsFlags::MS_NODIRATIME, true),
         "diratime" => (MsFlags::MS_NODIRATIME, false),
+        "nosymfollow" => (NO_SYMLINKS, true),
+        "symfollow" => (NO_SYMLINKS, false),
         "sync" => (MsFlags::MS_SYNCHRONOUS, true),
         "dirsync" => (MsFlags::MS_DIRSYNC, true),
         "async" => (MsFlags::MS_SYNCHRONOUS, false),
@@ -295,6 +307,7 @@ pub(crate) fn words(flags: MsFlags) -> Vec<&'static str> {
         word(MsFlags::MS_SYNCHRONOUS, "sync", "async"),
     ];
     words.extend(flags.contains(MsFlags::MS_DIRSYNC).then_some("dirsync"));
+    words.extend(flags.contains(NO_SYMLINKS).then_some("nosymfollow"));
     words
 }
 

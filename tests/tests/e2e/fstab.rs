@@ -99,7 +99,8 @@ mod as_root {
             for options in nosuid,nodev user; do
                 mount -t dfs -o $options "$M" m; has nosuid; has nodev; umount m
             done
-            touch m/covered; fails mount -t dfs "$M" m
+            mount -t dfs -o nosymfollow,lazytime,norelatime "$M" m; ln -s file m/link; fails cat m/link; umount m
+            touch m/covered; code=0; mount -t dfs "$M" m || code=$?; test $code = 32
             mount -t dfs -o owner_only,nonempty "$M" m; has rw; fails has allow_other"#,
         );
     }
