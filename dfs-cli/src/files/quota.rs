@@ -62,6 +62,13 @@ async fn set(args: &args::QuotaSet, out: &mut dyn Write) -> Result<(), Failure> 
 /// The limits of the command line, and otherwise the `present` ones.
 fn changed(args: &args::QuotaSet, present: Option<Limits>) -> Limits {
     let present = present.unwrap_or_default();
+    for (option, limit) in [("bytes", &args.bytes), ("inodes", &args.inodes)] {
+        if limit.as_ref().is_some_and(|limit| limit.0 == Some(0)) {
+            eprintln!(
+                "dfs: a limit of 0 allows no new {option}; for no limit, write --{option} none"
+            );
+        }
+    }
     Limits {
         bytes: args.bytes.as_ref().map_or(present.bytes, |limit| limit.0),
         inodes: args.inodes.as_ref().map_or(present.inodes, |limit| limit.0),

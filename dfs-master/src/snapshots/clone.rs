@@ -102,8 +102,9 @@ pub(super) fn check_quotas(
             || exceeds(quota.limits.inodes, quota.counted.inodes, planned.names)
         {
             return Err(FsError::NoSpace(format!(
-                "a quota of the destination has no room for {} bytes under {} names; see `dfs quota show`",
-                planned.bytes, planned.names
+                "a quota of the destination has no room for {} under {} names; see `dfs quota show`",
+                dfs_host::settings::show_bytes(planned.bytes),
+                planned.names
             )));
         }
     }

@@ -81,6 +81,16 @@ pub(super) struct Runner<'a> {
     pub(super) claim: &'a Claim,
 }
 
+/// The cause of a job's failure, for the user who has started it.
+fn reason(error: &FsError) -> String {
+    let limit = match error {
+        FsError::QuotaOfBytes { limit, .. } => dfs_host::settings::show_bytes(*limit),
+        FsError::QuotaOfInodes { limit, .. } => dfs_host::report::count(*limit, "inode"),
+        other => return other.to_string(),
+    };
+    format!("it exceeds a quota of {limit}, which `dfs quota show` names")
+}
+
 impl Runner<'_> {
     fn running(&self) -> Result<Option<Running>, FsError> {
         Ok(turns::running(
@@ -249,7 +259,7 @@ impl Runner<'_> {
             let Err(error) = done else { continue };
             let has_failed = !matches!(error, FsError::Unavailable(_))
                 && self
-                    .log(JobStep::Fail(error.to_string()), Vec::new())
+                    .log(JobStep::Fail(reason(&error)), Vec::new())
                     .await
                     .is_ok();
             if !has_failed {

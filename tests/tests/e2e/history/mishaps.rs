@@ -140,7 +140,7 @@ fn an_unfinished_undo_does_not_take_over_the_undo_of_a_later_tree() {
     run(
         &cluster,
         "mkdir -p q/a; dfs quota set q --inodes 10; touch q/a/{1..6}; dfs snapshot create
-        fails quota dfs undo q/a --at 0s --as b; [ ! -e q/b ]; rm -r q/a
+        fails 'quota of 10 inodes' dfs undo q/a --at 0s --as b; [ ! -e q/b ]; rm -r q/a
         mkdir q/b; touch q/b/new; dfs snapshot create; rm -r q/b; dfs undo q/b; [ $(ls q/b) = new ]",
     );
     cluster.end();

@@ -18,6 +18,7 @@ fn check(commands: &str) {
 fn each_subdirectory_has_the_default_quota_or_an_exception() {
     check(
         "mkdir -p home/{ann/d,bob,own,dfs-conflicts} empty; touch home/ann/d/f home/file; dfs quota set home/own --inodes 7
+        dfs quota set home --each --bytes 0 2> $top/said; grep -q -e '--bytes none' $top/said
         dfs quota set home --each --bytes 1MiB 2> $top/said; grep -q -e --inodes $top/said
         says 'this quota: 2; with their own: 1' dfs quota set home --each --inodes 4
         says '/home: each subdirectory gets 1.00 MiB and 4 inodes' dfs quota list

@@ -21,7 +21,7 @@ mod waiting_as_root {
         for copy in ["mnt/dfs/try/all", "mnt/dfs/again"] {
             assert_eq!(manifest(&a, copy), before, "{copy}");
         }
-        a.fails("dfs clone mnt/dfs/again mnt/dfs/small", "quota");
+        a.fails("dfs clone mnt/dfs/again mnt/dfs/small", "MiB under");
         a.fails(
             "dfs clone mnt/dfs/again/small mnt/dfs/again/large",
             "exists",
