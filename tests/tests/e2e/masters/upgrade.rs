@@ -13,7 +13,7 @@ const EARLIER: &str = "4455e92";
 const FIRST_GROUP: &str = "a0225a8";
 
 /// The newest release.
-const NEWEST: &str = "6bbacf8";
+const NEWEST: &str = "fc74d0f4";
 
 /// The folder of a commit's programs: the one in this environment variable, or else that of the script.
 fn programs(commit: &str, variable: &str) -> String {

@@ -5,17 +5,18 @@
 use bytes::Bytes;
 use dfs_client::{
     ActivitySource, Audience, CacheGrant, CacheHolder, Call, Dfs, DirectoryHandle, Error, FoundAcl,
-    Handover, HandoverError, Journal, Kept, Keyring, Locked, OpenFile, OpenHow, Opened, PastFile,
-    Program, Resumed, SavedChanges, Seek, Settings, Successor, Vouch, Wait, Waiting, absence,
-    saved_changes,
+    Handover, HandoverError, Journal, Kept, Keyring, Locked, Naming, OpenFile, OpenHow, Opened,
+    PastFile, Program, Resumed, SavedChanges, Seek, Settings, Successor, Vouch, Wait, Waiting,
+    absence, saved_changes,
 };
 use dfs_host::{clock::Clock, disk::Disk, journal::Recorded};
 use dfs_proto::{
+    activity::Users,
     attr::{AclKind, Attr, SetAttr},
     change::{Caller, Make, Remover, RenameMode, XattrMode},
     extent::FileRange,
     id::{InodeId, SessionId},
-    mount::MountHealth,
+    mount::{DiskCacheReport, MountHealth},
     name::Name,
     service::{PastAnswer, PastRequest},
     session::{
@@ -275,3 +276,25 @@ callable! {
     Successor::resume_unless(this: Successor, unsent: Option<PathBuf>, stopped: BoxFuture<'static, ()>).await -> Result<Resumed, HandoverError>;
     saved_changes(folder: &Path) -> io::Result<Vec<SavedChanges>>;
 }
+
+// Added in 0.5.0.
+callable! {
+    CacheGrant::hot_name(this: &CacheGrant<'_>, parent: InodeId, name: &Name) -> Option<Kept>;
+    Dfs::check_open_files(this: &Dfs) -> ();
+    Dfs::disk_cache(this: &Dfs) -> Option<DiskCacheReport>;
+    Dfs::hot_acl(this: &Dfs, inode: InodeId).await -> Option<Option<FoundAcl>>;
+    Dfs::may_shrink(this: &Dfs, file: &Attr) -> bool;
+    Dfs::report_users(this: &Dfs, users: Users).await -> ();
+    Dfs::set_top(this: &Dfs, inode: InodeId, path: &str).await -> ();
+    Dfs::squashes_root(this: &Dfs) -> bool;
+    Dfs::traffic(this: &Dfs) -> u64;
+    Dfs::try_named(this: &Dfs, parent: InodeId, name: &Name) -> Option<InodeId>;
+    Dfs::until_naming_resumes(this: &Dfs, naming: &Naming).await -> ();
+    Dfs::until_naming_stalls(this: &Dfs, naming: &Naming).await -> ();
+    Naming::of(parent: InodeId, name: Option<&Name>) -> Naming;
+    Successor::set_top(this: &Successor, inode: InodeId, path: &str) -> ();
+}
+
+/// Callers construct this type too.
+const _: fn(Vec<(InodeId, Name)>, Option<InodeId>) -> Naming =
+    |names, linked| Naming { names, linked };

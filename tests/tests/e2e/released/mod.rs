@@ -82,21 +82,29 @@ fn keys(value: &Value, at: &str) -> BTreeSet<String> {
 
 #[test]
 fn released_json_keys_remain() {
+    // A group of masters has no standby copies, so the clusters with one master show those keys for all records.
+    let (mut recorded, mut shown) = (BTreeSet::new(), BTreeSet::new());
     for release in releases() {
         let saved = Saved::open(&release);
-        // A group of masters has no standby copies.
-        if record(&release, "status-keys").contains(".keepsakes[]") {
+        if !saved.0.path().join("data/master-2").exists() {
             wait::until(Duration::from_secs(30), "a standby log copy", || {
-                saved.json("status")["keepsakes"][0].is_object()
+                let status = saved.json("status");
+                shown.extend(keys(&status, ""));
+                status["keepsakes"][0].is_object()
             });
         }
         for command in ["status", "mounts"] {
             let found = keys(&saved.json(command), "");
             for key in record(&release, &format!("{command}-keys")).lines() {
-                assert!(found.contains(key), "dfs {command} --json lacks {key}");
+                if key.starts_with(".keepsakes[]") {
+                    recorded.insert(key.to_owned());
+                } else {
+                    assert!(found.contains(key), "dfs {command} --json lacks {key}");
+                }
             }
         }
     }
+    assert_eq!(recorded.difference(&shown).next(), None);
 }
 
 /// Whether a program knows a command or an option. Hidden aliases count.
@@ -144,6 +152,10 @@ mod as_root {
             // From 0.3.0 on, a record has stripes, a clone and a named snapshot.
             if record(&release, "manifest").contains("cloned") {
                 saved.ok("dfs locate mnt/big | grep coded; cmp mnt/big mnt/.snapshot/released/big");
+            }
+            // From 0.5.0 on, it has a default quota.
+            if record(&release, "manifest").contains("homes") {
+                saved.ok("mkdir mnt/homes/three; test $(df -B1 --output=size mnt/homes/three | tail -n 1) = $((10 << 20))");
             }
             let quota = saved.ok("dfs quota show mnt/tree");
             assert!(quota.contains("100 MiB"), "{quota}");
