@@ -119,6 +119,10 @@ impl Settings {
         if let Err(problem) = self.check() {
             findings.push(Finding::error(&["background-rate"], problem));
         }
+        if self.check().is_ok() && self.background_rate != self.effective_rate() {
+            let problem = "re-replication would take too long, so the minion uses 8MiB/s; set at least that, or 68Mbit/s";
+            findings.push(Finding::warning(&["background-rate"], problem));
+        }
         findings.extend(Finding::small("flight", self.flight, 16 << 20));
         if let Some(reserve @ 1..) = self.reserve {
             findings.extend(Finding::small("reserve", reserve, 4 << 10));
@@ -126,10 +130,17 @@ impl Settings {
         findings
     }
 
-    /// Rejects settings that a minion cannot run with.
+    /// The limit of background work in bytes per second, raised to the minimum.
+    pub(crate) fn effective_rate(&self) -> Option<u64> {
+        self.background_rate
+            .map(|rate| rate.max(BACKGROUND_RATE_MIN))
+    }
+
+    /// Rejects settings that a minion cannot run with. Released versions read `Mb/s` as bytes, so a
+    /// rate down to an eighth of the minimum must not stop an upgraded minion.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self.background_rate {
-            Some(rate) if rate < BACKGROUND_RATE_MIN => Err(format!(
+            Some(rate) if rate < BACKGROUND_RATE_MIN / 8 => Err(format!(
                 "--background-rate of {rate} bytes per second is too low: re-replication would take \
                  too long; set at least 8MiB, or 68Mbit/s"
             )),
@@ -157,7 +168,11 @@ mod tests {
     fn too_low_a_background_rate_is_rejected() {
         let of = |rate: &str| Settings::parse_from(["dfs-minion", "--background-rate", rate]);
         assert_eq!(of("8MiB").check(), Ok(()));
-        let refused = of("7MiB").check().expect_err("too little");
+        assert_eq!(
+            (of("9Mb/s").check(), of("9Mb/s").effective_rate()),
+            (Ok(()), Some(8 << 20))
+        );
+        let refused = of("1MB").check().expect_err("too little");
         assert!(refused.contains("at least 8MiB"), "{refused}");
     }
 

@@ -117,7 +117,7 @@ pub(super) async fn start(
     let (drives, owner) = opened.map_err(|why| machine("opening".into(), why))??;
     let (filesystem, pace) = (
         owner.map(|(filesystem, _)| filesystem),
-        Pace::new(settings.background_rate),
+        Pace::new(settings.effective_rate()),
     );
     let store = Store::start(drives, filesystem, (clock, pace)).await;
     let store = store.map_err(|why| machine("cannot open the blocks".into(), why))?;

@@ -56,7 +56,7 @@ fn problems_name_file_line_key_and_remedy() {
         ("minion", "scrub-period = 0", 2, "at least 1s"),
         ("minion", "scrub-period = '1M'", 0, "1months"),
         ("minion", "background-rate = 64", 2, "at least 8MiB"),
-        ("minion", "background-rate = '40Mb/s'", 2, "68Mbit/s"),
+        ("minion", "background-rate = '40Mb/s'", 0, "68Mbit/s"),
         ("minion", "background-rate = '40mb/s'", 0, "40Mbit/s"),
         ("master", "copies = 0", 2, "from 1 to 16"),
         ("master", "copies = 'two'", 2, "whole number"),
