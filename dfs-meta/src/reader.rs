@@ -11,7 +11,7 @@ pub use crate::{
     blocks::{
         collect_garbage::is_due,
         fragmentation::{Holes, RANGES_MAX, Runs, Taken, moves, search, splits_clones},
-        marks,
+        marks, retained,
     },
     history::index,
     tables::txn::{Image, Stored},
@@ -277,15 +277,19 @@ impl Reader {
 
     /// Up to `limit` files that reference a block.
     pub fn users(&self, block: BlockId, limit: usize) -> Result<Vec<InodeId>, FsError> {
-        let range = all::uses(block).prefix();
-        let view = self.tables.view();
-        let mut inodes = view.page(range, limit, |key, _: UseRow| match key {
-            Key::Use { inode, .. } => inode,
-            _ => unreachable!("the range is of uses"),
-        })?;
-        inodes.sort_unstable();
-        inodes.dedup();
-        Ok(inodes)
+        let (range, mut inodes) = (all::uses(block).prefix(), BTreeSet::new());
+        self.tables
+            .view()
+            .each(range, Direction::Up, |key, _: UseRow| {
+                if let Key::Use { inode, .. } = key {
+                    inodes.insert(inode);
+                }
+                match inodes.len() < limit {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            })?;
+        Ok(Vec::from_iter(inodes))
     }
 
     /// A block's live ranges, in their order for the compacted block.

@@ -237,6 +237,18 @@ impl Minion for Service {
         self.store.if_known(self.blocks.given_up(block)).await
     }
 
+    async fn gaps(
+        self,
+        _: Context,
+        block: BlockId,
+        ranges: Vec<(u32, u32)>,
+        reads: bool,
+    ) -> Result<Vec<bool>, BlockError> {
+        self.store
+            .if_known(self.blocks.gaps(block, &ranges, reads))
+            .await
+    }
+
     async fn cuts(
         self,
         _: Context,

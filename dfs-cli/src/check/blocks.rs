@@ -47,6 +47,8 @@ pub(super) struct Blocks<'a> {
     /// Whether replica data is read and verified.
     pub(super) read: bool,
     pub(super) tally: Tally,
+    /// The blocks and shards that may lack bytes of their files.
+    pub(super) doubtful: BTreeSet<BlockId>,
 }
 
 /// Blocks to recheck, each with whether its data must be read again. Damage needs no second read,
@@ -82,6 +84,9 @@ impl Blocks<'_> {
             let all = |_| self.read;
             for (record, seen) in self.look(&page, all, Some(&progress)).await {
                 self.count(&record, &seen);
+                if judge::is_doubtful(&record, &seen) {
+                    self.doubtful.insert(record.block);
+                }
                 for fault in judge::judge(&record, &seen) {
                     match fault.is_certain() {
                         true => drop(faults.insert(fault.key(), fault)),

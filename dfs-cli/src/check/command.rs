@@ -4,6 +4,7 @@ use super::{
     asker::Asker,
     blocks::{Blocks, Tally},
     judge::{Fault, Paths},
+    losses,
     minions::Minions,
     repair,
     report::Report,
@@ -50,12 +51,26 @@ async fn check(args: &args::Check) -> Result<Report, Failure> {
         minions: &minions,
         read: !args.quick,
         tally: Tally::default(),
+        doubtful: BTreeSet::new(),
     };
-    let found = blocks.check(&mut asker, status.blocks).await?;
-    let left = match args.repair {
-        true => repair::repair(&blocks, &mut asker, &found).await?,
-        false => found.clone(),
-    };
+    let mut found = blocks.check(&mut asker, status.blocks).await?;
+    let mut losses = losses::fetch(&mut asker, &blocks.doubtful).await?;
+    // Like the status, the check only notes a loss that concerns no present file.
+    let past = losses
+        .as_ref()
+        .map(losses::Losses::only_past)
+        .unwrap_or_default();
+    found.retain(|fault| !losses::is_among(&past, fault.block));
+    let hopeless = losses
+        .as_ref()
+        .map(losses::Losses::hopeless)
+        .unwrap_or_default();
+    let (mut left, curable): (Vec<_>, Vec<_>) = (found.iter().cloned())
+        .partition(|fault| !args.repair || losses::is_among(&hopeless, fault.block));
+    if !curable.is_empty() {
+        left.extend(repair::repair(&blocks, &mut asker, &curable).await?);
+        losses = losses::fetch(&mut asker, &blocks.doubtful).await?;
+    }
     // Faults are reported even if their paths cannot be resolved.
     let paths = paths(&asker, found.iter().chain(&left)).await;
     Ok(Report {
@@ -64,6 +79,7 @@ async fn check(args: &args::Check) -> Result<Report, Failure> {
         found,
         left,
         paths,
+        losses,
         silent: minions.silent(),
         read: !args.quick,
     })

@@ -4,7 +4,7 @@ use dfs_proto::{
     block::ReplicaState,
     checksum::Crc32c,
     id::{BlockId, InodeId, MinionId},
-    service::{BlockRecord, Looked, Standing},
+    service::{BlockRecord, Looked, Standing, USERS_SAMPLE},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,8 +73,8 @@ impl Fault {
         self.wrong == FaultKind::Damaged
     }
 
-    /// Describes the fault in one sentence, naming files by path where possible.
-    pub(super) fn says(&self, paths: &Paths) -> String {
+    /// Describes the fault without its files.
+    pub(super) fn what(&self) -> String {
         let file = match self.block.as_shard() {
             Some((stripe, index)) => format!("shard {index} of stripe {stripe}"),
             None => format!("block {}", self.block),
@@ -97,14 +97,20 @@ impl Fault {
             FaultKind::Unknown => "is unknown to the master".to_owned(),
             FaultKind::Unwanted => "is a stray replica".to_owned(),
         };
+        format!("{on} {what}")
+    }
+
+    /// Describes the fault with some of its files, by path where possible.
+    pub(super) fn says(&self, paths: &Paths) -> String {
         let file = |inode: &InodeId| match paths.get(inode) {
             Some(path) => path.clone(),
             None => format!("inode {inode}"),
         };
         let files: Vec<String> = self.inodes.iter().map(file).collect();
-        match files.is_empty() {
-            true => format!("{on} {what}"),
-            false => format!("{on} {what} ({})", files.join(", ")),
+        match files.len() {
+            0 => self.what(),
+            1..USERS_SAMPLE => format!("{} ({})", self.what(), files.join(", ")),
+            _ => format!("{} (among its files: {})", self.what(), files.join(", ")),
         }
     }
 }
@@ -165,6 +171,16 @@ pub(super) fn judge(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> Ve
         faults.push(fault(record, None, wrong, good));
     }
     faults
+}
+
+/// Whether a replica may lack bytes that the master's record counts on. A replica with more punches
+/// than the record shows that the master was rolled back.
+pub(super) fn is_doubtful(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> bool {
+    let is_ahead = |seen: &Seen| matches!(seen, Seen::There(looked) if looked.replica.punched > record.punched);
+    seen.values().any(is_ahead)
+        || judge(record, seen)
+            .iter()
+            .any(|fault| fault.minion.is_some())
 }
 
 fn fault(record: &BlockRecord, minion: Option<MinionId>, wrong: FaultKind, left: usize) -> Fault {

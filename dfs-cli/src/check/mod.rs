@@ -5,6 +5,7 @@ mod asker;
 mod blocks;
 mod command;
 mod judge;
+mod losses;
 mod minions;
 mod permit;
 mod repair;

@@ -2,7 +2,8 @@
 
 use super::{
     blocks::Tally,
-    judge::{Fault, Paths},
+    judge::{Fault, FaultKind, Paths},
+    losses::Losses,
     tables::Tables,
 };
 use crate::text::count;
@@ -31,6 +32,8 @@ pub(super) struct Report {
     pub(super) left: Vec<Fault>,
     /// Paths of the affected files that have one.
     pub(super) paths: Paths,
+    /// The files that cannot be read, unless the master is too old to list them.
+    pub(super) losses: Option<Losses>,
     /// Unresponsive minions, each with its last error.
     pub(super) silent: BTreeMap<MinionId, String>,
     /// Whether replica data was read.
@@ -46,6 +49,25 @@ impl Report {
         self.left.len() + self.tables.left.len()
     }
 
+    fn unreadable(&self) -> u64 {
+        self.losses.as_ref().map_or(0, Losses::present)
+    }
+
+    /// The lines about the files that cannot be read.
+    fn losses(&self) -> Vec<String> {
+        let is_gone = |fault: &Fault| fault.wrong == FaultKind::Gone;
+        match &self.losses {
+            Some(losses) => losses.lines(),
+            None if self.left.iter().any(is_gone) => {
+                vec![
+                    "more files may be unreadable; upgrade the masters for a complete list"
+                        .to_owned(),
+                ]
+            }
+            None => Vec::new(),
+        }
+    }
+
     /// Returns the exit code, a sum of bits as in fsck(8).
     pub(super) fn code(&self) -> u8 {
         let unseen =
@@ -54,7 +76,7 @@ impl Report {
         if self.left() < self.found() {
             code |= REPAIRED;
         }
-        if self.left() > 0 {
+        if self.left() > 0 || self.unreadable() > 0 {
             code |= LEFT;
         }
         if unseen {
@@ -71,14 +93,18 @@ impl Report {
             let repaired = self.found().saturating_sub(self.left()) as u64;
             said.push(format!("{} repaired", count(repaired, "fault")));
         }
-        if code & LEFT != 0 {
+        if self.left() > 0 {
             said.push(format!("{} left", count(self.left() as u64, "fault")));
+        }
+        if let files @ 1.. = self.unreadable() {
+            said.push(format!("{} cannot be read", count(files, "file")));
         }
         if code & UNSEEN != 0 {
             said.push("check incomplete".to_owned());
         }
         match said.is_empty() {
-            true => "all is well".to_owned(),
+            true if self.losses().is_empty() => "all is well".to_owned(),
+            true => "all present files are well".to_owned(),
             false => said.join(", "),
         }
     }
@@ -97,10 +123,17 @@ impl Report {
             count(self.tally.blocks, "block"),
             count(self.tally.replicas, "replica"),
         ));
+        // Beside a list of lost files, no other path may look like one of them.
+        let losses = self.losses();
+        let is_listed = self.losses.is_some() && !losses.is_empty();
+        let says = |fault: &Fault| match is_listed {
+            true => fault.what(),
+            false => fault.says(&self.paths),
+        };
         let left: Vec<_> = self.left.iter().map(Fault::key).collect();
         let found = self.found.iter().map(|fault| {
             let is_left = left.contains(&fault.key());
-            (fault.says(&self.paths), is_left)
+            (says(fault), is_left)
         });
         let new = self.left.iter().filter(|fault| {
             let mut before = self.found.iter();
@@ -110,7 +143,7 @@ impl Report {
             let is_left = self.tables.left.contains(fault);
             (fault.what.clone(), is_left)
         });
-        let new = new.map(|fault| (fault.says(&self.paths), true));
+        let new = new.map(|fault| (says(fault), true));
         for (n, (what, is_left)) in tables.chain(found).chain(new).enumerate() {
             match (n, is_left) {
                 (SHOWN, _) => line("... and more; --json shows all"),
@@ -136,6 +169,7 @@ impl Report {
                 count(self.tally.unseen, "replica")
             ));
         }
+        losses.iter().for_each(|text| line(text));
         line(&self.sentence());
         text
     }
@@ -177,6 +211,8 @@ impl Report {
             "found": self.found.iter().map(fault).collect::<Vec<_>>(),
             "left": self.left.iter().map(fault).collect::<Vec<_>>(),
             "silent": silent,
+            "unreadable": self.losses.as_ref().map(|losses| losses.json(true)),
+            "unreadable_in_snapshots": self.losses.as_ref().map(|losses| losses.json(false)),
         });
         format!("{value:#}\n")
     }
@@ -185,7 +221,6 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::judge::FaultKind;
     use dfs_proto::id::{BlockId, InodeId};
 
     fn fault(block: u64) -> Fault {
@@ -213,6 +248,7 @@ mod tests {
             found: found.iter().copied().map(fault).collect(),
             left: left.iter().copied().map(fault).collect(),
             paths: Paths::new(),
+            losses: Some(Losses::default()),
             silent: BTreeMap::new(),
             read: true,
         }

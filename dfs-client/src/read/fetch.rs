@@ -149,8 +149,15 @@ impl Fetcher {
         if let Some(bytes) = self.cached(unit.place.block, start, end) {
             return Ok(bytes);
         }
-        let run = self.flight(unit, (start, end), false).await?;
-        Ok(run.slice(start, end))
+        match self.flight(unit, (start, end), false).await {
+            Ok(run) => Ok(run.slice(start, end)),
+            // The fetch may have failed at lost bytes beside the wanted ones.
+            Err(unread) if unread.for_good => {
+                let run = Box::pin(self.fetch_all(&unit.place, start, end)).await?;
+                Ok(run.slice(start, end))
+            }
+            Err(unread) => Err(unread),
+        }
     }
 
     /// Prefetches the units that are not cached, in flight, or over the read-ahead limit. Neighbours in
@@ -368,11 +375,16 @@ impl Fetcher {
     fn report(&self, block: BlockId, MinionFailure { minion, failure }: &MinionFailure) {
         let damaged = match failure {
             Failure::Damaged(_) | Failure::Refused(BlockError::Damaged { .. }) => true,
-            Failure::Refused(BlockError::NotHere(_) | BlockError::Short { .. }) => false,
-            // The master detects dead minions itself, and `Gone` and `Unauthorized` are normal.
+            Failure::Refused(
+                BlockError::NotHere(_) | BlockError::Short { .. } | BlockError::Gone(_),
+            ) => false,
+            // The master detects dead minions itself, and `Unauthorized` is normal.
             _ => return,
         };
-        tracing::warn!(%block, %minion, "a replica cannot be read: {failure}");
+        // A stale layout leads to holes too. Only the master knows whether a file still has those bytes.
+        if !matches!(failure, Failure::Refused(BlockError::Gone(_))) {
+            tracing::warn!(%block, %minion, "a replica cannot be read: {failure}");
+        }
         let bad = BadReplica {
             block,
             minion: *minion,
@@ -416,7 +428,7 @@ fn unread(place: &BlockPlace, failures: &[MinionFailure]) -> Unread {
     };
     let said: Vec<String> = failures.iter().map(MinionFailure::to_string).collect();
     let why = match place.replicas.is_empty() {
-        true => "it has no replicas".to_owned(),
+        true => "no minion of the cluster has it".to_owned(),
         false => said.join("; "),
     };
     Unread {

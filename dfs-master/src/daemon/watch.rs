@@ -1,4 +1,4 @@
-//! The periodic look at the machines: reservations, mounts, events, notifications and probes.
+//! The periodic look at the machines: reservations, mounts, events, notifications, probes and doubtful blocks.
 
 use crate::{
     leader::Leader,
@@ -9,8 +9,10 @@ use crate::{
         trials,
     },
     members::Member,
+    repair::losses,
     service::AdminService,
 };
+use dfs_proto::id::BlockId;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
@@ -70,7 +72,16 @@ pub(super) async fn watch(leader: &Arc<Leader>, dials: bool) {
             trials::for_viewers(leader).await;
         }
     };
-    tokio::join!(trying, probing, recording, notifying);
+    let examining = async {
+        let mut from = BlockId(0);
+        loop {
+            sleep(INTERVAL).await;
+            if let Err(error) = losses::review(&leader.repair, &mut from).await {
+                tracing::debug!("doubtful blocks are not reviewed: {error}");
+            }
+        }
+    };
+    tokio::join!(examining, trying, probing, recording, notifying);
 }
 
 /// Runs on every master until it is dropped.

@@ -12,13 +12,13 @@ use dfs_proto::{
     cold::StripeId,
     error::FsError,
     id::{BlockId, MinionId},
-    service::{BLOCKS_PER_ANSWER_MAX, BlockRecord, HELD_PER_ANSWER_MAX, ReplicaRecord, Standing},
+    service::{
+        BLOCKS_PER_ANSWER_MAX, BlockRecord, HELD_PER_ANSWER_MAX, ReplicaRecord, Standing,
+        USERS_SAMPLE,
+    },
     session::BadReplica,
 };
 use std::sync::Arc;
-
-/// Maximum files listed per block.
-const INODES: usize = 4;
 
 fn many(what: &str, most: u32) -> FsError {
     FsError::Invalid(format!("too many {what} at once: the limit is {most}"))
@@ -74,7 +74,7 @@ fn shard_record(repair: &Repair, stripe: &StripeRow, index: u8) -> Result<BlockR
         copies: 1,
         replicas: replica_records(repair, own.map(|one| (one.minion, one.health))),
         ordered,
-        inodes: repair.reader.users(block, INODES)?,
+        inodes: repair.reader.users(block, USERS_SAMPLE)?,
     })
 }
 
@@ -156,7 +156,7 @@ fn record(repair: &Repair, block: BlockId, row: &BlockRow) -> Result<BlockRecord
         copies: u32::try_from(copies).unwrap_or(u32::MAX),
         replicas,
         ordered,
-        inodes: repair.reader.users(block, INODES)?,
+        inodes: repair.reader.users(block, USERS_SAMPLE)?,
     })
 }
 

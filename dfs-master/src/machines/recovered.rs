@@ -1,4 +1,4 @@
-//! Qualifies the remedies that give up data, while minions may not know a recovered master's address.
+//! Qualifies the status after a recovery, until the minions have found the master and shown their blocks.
 
 use crate::leader::Leader;
 use dfs_host::report::{advice, count, kind};
@@ -19,6 +19,17 @@ const NAMES_MAX: usize = 5;
 pub(super) fn recent_epoch(leader: &Leader) -> Option<u64> {
     let epoch = leader.recovered?.epoch;
     leader.repair.may_be_lost(BlockId(0)).then_some(epoch)
+}
+
+/// Whether the tables may count copies that the minions have deleted since a backup.
+pub(crate) fn may_hide_losses(leader: &Leader) -> bool {
+    let lacks_report = || {
+        let roster = leader.minions.roster.lock();
+        let mut unreported = roster.iter().filter(|(_, member)| member.report_wanted);
+        unreported.any(|(minion, _)| roster.is_alive(minion))
+    };
+    let are_pending = leader.repair.replicas.findings.lock().are_pending();
+    are_pending || recent_epoch(leader).is_some() && lacks_report()
 }
 
 /// Puts the harmless remedy first, if a minion has never reached this recently recovered master.

@@ -14,6 +14,7 @@ use dfs_meta::{
         BlockRow, is_due,
         marks::{DAY, has_passed},
     },
+    tables::{rows::RetainedRow, txn::Rows},
 };
 use dfs_proto::{
     error::FsError,
@@ -35,8 +36,9 @@ pub(crate) struct Fragmentation {
 }
 
 impl Fragmentation {
-    /// Processes one page of fragmented blocks.
-    pub(crate) async fn step(&mut self, repair: &Repair) -> Result<(), FsError> {
+    /// Processes one page of fragmented blocks. A compaction changes rows on many pages of the tables, so it
+    /// waits while the master `is_low` on space, unless writers need the minions' space.
+    pub(crate) async fn step(&mut self, repair: &Repair, is_low: bool) -> Result<(), FsError> {
         let Some(moments) = grace_ago(repair) else {
             return Ok(());
         };
@@ -44,6 +46,7 @@ impl Fragmentation {
         let page =
             paged::query(&repair.reader, move |reader| reader.fragmented(after, PAGE)).await?;
         let is_short = repair.space.grants.lock().is_short(repair.now());
+        let may_compact = !is_low || is_short && !repair.space.reserve.lock().read_only();
         let due = page.iter().filter(|(block, mark)| {
             let is_worthwhile =
                 mark.lost.is_none() || is_short || has_passed(mark.since, DAY, moments.1);
@@ -67,7 +70,10 @@ impl Fragmentation {
             let Some(row) = row.filter(BlockRow::is_settled) else {
                 continue;
             };
-            if !is_decided && is_compacted(repair, *block, &row).await? {
+            if !is_decided && is_in_doubt(repair, *block, &row) {
+                continue;
+            }
+            if !is_decided && may_compact && is_compacted(repair, *block, &row).await? {
                 continue;
             }
             let (list, max) = match is_decided {
@@ -87,11 +93,23 @@ impl Fragmentation {
     }
 }
 
+/// Whether a replica may have holes that the tables lack. A punch would hide the evidence, which is its
+/// higher count of punches.
+fn is_in_doubt(repair: &Repair, block: BlockId, row: &BlockRow) -> bool {
+    let is_unheard = |(minion, _): &(MinionId, _)| {
+        let roster = repair.minions.roster.lock();
+        roster.get(*minion).is_some_and(|one| one.report_wanted)
+    };
+    let is_restored = repair.recovered.is_some() && repair.may_be_lost(block);
+    is_restored && row.counting().any(is_unheard) || repair.replicas.findings.lock().concern(block)
+}
+
 /// Tries to compact the block. Returns whether that is running or pending.
 async fn is_compacted(repair: &Repair, block: BlockId, row: &BlockRow) -> Result<bool, FsError> {
     let own = row.clone();
     let is_wasteful = paged::query(&repair.reader, move |reader| {
-        reader.is_wasteful(block, &own)
+        // A copy of a retained block would free nothing.
+        Ok(!reader.view_tables().has::<RetainedRow>(block)? && reader.is_wasteful(block, &own)?)
     });
     Ok(is_wasteful.await?
         && compaction::begin(repair, block, row).await? == compaction::Begun::Soon)

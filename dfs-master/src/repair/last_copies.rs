@@ -20,8 +20,6 @@ use tokio::time::{Instant, sleep};
 
 /// Maximum files named.
 const FILES_MAX: usize = 20;
-/// Maximum extents of one block that are searched for its files.
-const EXTENTS_MAX: usize = 4096;
 /// Maximum entries that are searched for a name while the applier waits.
 pub(crate) const NAMES_MAX: usize = 32_768;
 
@@ -105,7 +103,7 @@ async fn scan(
             if depends_on(repair, one, minions, stay) && repair.is_used(one.block).await? {
                 blocks += 1;
                 if files.len() <= FILES_MAX {
-                    files.extend(repair.reader.users(one.block, EXTENTS_MAX)?);
+                    files.extend(repair.reader.users(one.block, FILES_MAX + 1)?);
                 }
             }
         }

@@ -3,11 +3,13 @@
 pub(crate) mod cold;
 mod compaction;
 mod compare;
+mod findings;
 mod fragmentation;
 mod garbage;
 mod gathering;
 mod jobs;
 pub(crate) mod last_copies;
+pub(crate) mod losses;
 pub(crate) mod policies;
 mod preload;
 mod replica_plan;

@@ -1,6 +1,6 @@
 //! The leader's findings about replicas, from block reports and background scans.
 
-use super::survey::Survey;
+use super::{findings::Findings, survey::Survey};
 use dfs_proto::id::{BlockId, MinionId, SessionId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -15,6 +15,8 @@ pub struct Replicas {
     pub damaged: Mutex<BTreeSet<(BlockId, MinionId)>>,
     /// Replicas spared because the tables may lack changes to their blocks.
     pub spared: Mutex<BTreeSet<(BlockId, MinionId)>>,
+    /// The blocks whose copies are in doubt. No other lock is taken under it.
+    pub(crate) findings: Mutex<Findings>,
     /// The background scan of replication health.
     pub survey: Mutex<Survey>,
     /// Writerless blocks that cannot be sealed, and fenced sessions with open blocks, as of the

@@ -120,6 +120,9 @@ impl Found {
 
 /// The next step for a block's copies. Beside a stripe, they only grow, and only into spare room.
 fn plan(repair: &Repair, form: &Form, inputs: &PlacementInputs<'_>) -> ReplicaPlan {
+    if repair.replicas.findings.lock().has_lost(form.block) {
+        return ReplicaPlan::Nothing;
+    }
     let (minions, wanted) = &inputs.for_copies;
     let damaged = |minion| repair.replicas.is_damaged(form.block, minion);
     match replica_plan(&form.row, *wanted, minions, damaged) {

@@ -69,17 +69,31 @@ impl Repair {
     pub(crate) fn count_damaged(&self) -> u64 {
         let mut damaged = self.replicas.damaged.lock();
         damaged.retain(|(block, minion)| self.is_listed(*block, *minion));
-        damaged.len() as u64
+        // No read of a present file meets the remains of a salvaged block.
+        let is_salvaged = |block: BlockId| {
+            let found = self.replicas.findings.lock().results.get(&block).cloned();
+            found.is_some_and(|found| found.is_spoiled)
+                && self.reader.is_present(block) == Ok(false)
+        };
+        let block_of = |file| self.block_of(file).unwrap_or(file);
+        damaged
+            .iter()
+            .filter(|(file, _)| !is_salvaged(block_of(*file)))
+            .count() as u64
+    }
+
+    /// The block of a replica or shard.
+    fn block_of(&self, file: BlockId) -> Option<BlockId> {
+        let view = self.reader.view_tables();
+        let of_stripe = |(id, _)| Some(view.row::<StripeRow>(id).ok()??.outline.block);
+        file.as_shard().map_or(Some(file), of_stripe)
     }
 
     /// Whether a block's form lists the replica or shard. No repair clears the damage of an unlisted replica.
     fn is_listed(&self, block: BlockId, minion: MinionId) -> bool {
-        let view = self.reader.view_tables();
-        let of_stripe = |(id, _)| Some(view.row::<StripeRow>(id).ok()??.outline.block);
-        let form = block
-            .as_shard()
-            .map_or(Some(block), of_stripe)
-            .and_then(|owner| form(&view, owner).ok()?);
+        let form = self
+            .block_of(block)
+            .and_then(|owner| form(&self.reader.view_tables(), owner).ok()?);
         form.is_some_and(|form| {
             form.files()
                 .any(|(file, of, _)| (file, of) == (block, minion))
@@ -110,6 +124,14 @@ impl Repair {
         remedy: Remedy,
         news: &mut News,
     ) -> Result<(), FsError> {
+        // Such a replica counts until a seal, which never comes if all replicas are like it.
+        if matches!(remedy, Remedy::End | Remedy::Order(Task::Seal { .. })) {
+            let mut findings = self.replicas.findings.lock();
+            match self.recovered.is_some_and(|one| block.epoch() < one.epoch) {
+                true => findings.distrust(block),
+                false => findings.doubt(block),
+            }
+        }
         match remedy {
             Remedy::Nothing => {}
             Remedy::Spare => self.replicas.spare(block, minion),
@@ -163,6 +185,10 @@ impl Repair {
             if held.damaged && holders.any(|(of, _)| *of == minion) {
                 self.replicas.note_damaged(held.block, minion);
             }
+            if row.as_ref().is_some_and(|row| held.punched > row.punched) {
+                // The tables were rolled back, and may refer to the replica's holes.
+                self.replicas.findings.lock().distrust(held.block);
+            }
             let goes = row
                 .as_ref()
                 .is_none_or(|row| row.state == BlockState::Collecting);
@@ -179,6 +205,14 @@ impl Repair {
             {
                 // Even a bad replica may be the last one.
                 continue;
+            }
+            // A block that was open in a backup may have left all minions that its row names.
+            let is_restored = self
+                .recovered
+                .is_some_and(|one| held.block.epoch() < one.epoch);
+            if remedy == Remedy::Spare && is_restored && !held.damaged {
+                let length = held.length;
+                news.push((held.block, minion, ReplicaNews::Copied { length }));
             }
             self.act_on(minion, held.block, remedy, news)?;
         }

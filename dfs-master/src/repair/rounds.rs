@@ -5,6 +5,7 @@
 
 use super::{
     cold::PlacementInputs,
+    findings::{self, Finding},
     replicate::Found,
     state::{PAGE, Repair},
     survey::Use,
@@ -20,7 +21,11 @@ use dfs_proto::{
     error::FsError,
     id::{BlockId, MinionId},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 /// The time after which a tick begins no further page, because other work waits.
 const SLICE: Duration = Duration::from_millis(500);
@@ -134,6 +139,30 @@ async fn preload_page(
     paged::query(&repair.reader, read).await
 }
 
+/// Returns the findings about a page, and queues its blocks that need a first examination.
+fn doubt(repair: &Repair, page: &[Form], is_intact: bool) -> BTreeMap<BlockId, Arc<Finding>> {
+    let mut examined = BTreeMap::new();
+    for form in page
+        .iter()
+        .filter(|one| one.row.state != BlockState::Collecting)
+    {
+        // A stripe that was adopted after a recovery may have holes that the tables lack.
+        let is_adopted = form.stripe.as_ref().is_some_and(|one| !one.is_verified);
+        let is_alive = |minion| repair.minions.roster.lock().is_alive(minion);
+        let has_remains = (!is_intact || form.stripe.is_some())
+            && form.copies(|file, minion| repair.can_read(file, minion)) == 0
+            && form.files().any(|(_, minion, _)| is_alive(minion));
+        let mut findings = repair.replicas.findings.lock();
+        match findings.results.get(&form.block) {
+            Some(found) => drop(examined.insert(form.block, Arc::clone(found))),
+            None if is_adopted => findings.distrust(form.block),
+            None if has_remains => findings.doubt(form.block),
+            None => {}
+        }
+    }
+    examined
+}
+
 /// Counts and plans the next page. Returns whether it has ended the round.
 async fn scan_page(repair: &Repair) -> Result<bool, FsError> {
     let (began, applied, present) = (repair.now(), repair.reader.applied(), alive(repair));
@@ -149,6 +178,8 @@ async fn scan_page(repair: &Repair) -> Result<bool, FsError> {
     }
     let (inputs, present, copies) = (PlacementInputs::of(repair)?, alive(repair), copies(repair));
     let is_intact = repair.replicas.damaged.lock().is_empty();
+    let examined = doubt(repair, &page, is_intact);
+    let flawed = BTreeSet::from_iter(examined.values().flat_map(|found| &found.flawed));
     let has_ended = {
         let mut survey = repair.replicas.survey.lock();
         if survey.after != after {
@@ -157,11 +188,16 @@ async fn scan_page(repair: &Repair) -> Result<bool, FsError> {
         }
         let alive = survey.alive(|| present);
         let there = |file, minion| {
-            alive.contains(&minion) && (is_intact || !repair.replicas.is_damaged(file, minion))
+            alive.contains(&minion)
+                && (is_intact || !repair.replicas.is_damaged(file, minion))
+                && !flawed.contains(&(file, minion))
         };
         let use_of = |block, good| match repair.reader.is_used(block) {
             Ok(false) => Use::Nothing,
-            _ if good == 0 && repair.reader.is_present(block) == Ok(false) => Use::Past,
+            _ if good == 0 => {
+                let found = examined.get(&block).map(Arc::as_ref);
+                findings::use_of(&repair.reader.view_tables(), block, found).unwrap_or(Use::Present)
+            }
             _ => Use::Present,
         };
         survey.page(&page, copies, there, use_of)

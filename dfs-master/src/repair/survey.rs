@@ -43,6 +43,8 @@ pub enum Use {
     Nothing,
     /// Only snapshots. This matters only for a block without a good copy.
     Past,
+    /// Files whose bytes are all readable, although the block has no good copy.
+    Readable,
     /// A present file.
     Present,
 }
@@ -68,13 +70,14 @@ impl Tally {
             *self.replicas.entry(minion).or_default() += 1;
         }
         let good = form.copies(there);
-        if good >= row.wants.copies(usual, minions) {
+        if good >= row.wants.copies(usual, minions).max(1) {
             return;
         }
         match use_of(*block, good) {
             Use::Nothing => {}
             Use::Past if good == 0 => self.unreadable_past.get_or_insert((0, *block)).0 += 1,
-            Use::Past | Use::Present => {
+            used @ (Use::Past | Use::Readable | Use::Present) => {
+                let good = good.max(usize::from(used == Use::Readable));
                 if self.under_replicated.len() <= good {
                     self.under_replicated.resize(good + 1, 0);
                 }
@@ -102,6 +105,8 @@ pub struct Survey {
     last: Option<Tally>,
     /// Blocks may want more copies than in the last complete round.
     is_outdated: bool,
+    /// The running round may have counted copies that are not good.
+    is_withdrawn: bool,
     /// The minions whose replicas count in this round.
     alive: Option<BTreeSet<MinionId>>,
     /// The time that this round's pages have taken.
@@ -122,7 +127,7 @@ impl Survey {
     /// Discards the current counts, and starts a new round at the current position.
     pub fn restart(&mut self) {
         self.from = self.after;
-        self.wrapped = false;
+        (self.wrapped, self.is_withdrawn) = (false, false);
         self.tally = Tally::default();
         (self.alive, self.cost, self.resting, self.is_stirred) =
             (None, Duration::ZERO, None, false);
@@ -179,10 +184,9 @@ impl Survey {
         } else {
             REST_FACTORS.1
         };
-        if self
-            .resting
-            .is_some_and(|(ended, cost)| is_small || now >= ended + REST_MAX.min(cost * factor))
-        {
+        if self.resting.is_some_and(|(ended, cost)| {
+            is_small || self.is_withdrawn || now >= ended + REST_MAX.min(cost * factor)
+        }) {
             self.restart();
         }
         self.resting.is_none()
@@ -203,6 +207,14 @@ impl Survey {
     pub fn outdate(&mut self) {
         self.restart();
         self.is_outdated = true;
+    }
+
+    /// Like [`Survey::outdate`], without a restart: the running round ends first, and the next one counts.
+    pub(super) fn withdraw(&mut self) {
+        match self.resting {
+            Some(_) => self.outdate(),
+            None => (self.is_outdated, self.is_withdrawn) = (true, true),
+        }
     }
 
     /// Whether a complete round has applied the current numbers of wanted copies.
@@ -235,7 +247,8 @@ impl Survey {
     }
 
     fn end(&mut self) {
-        (self.from, self.after, self.wrapped, self.is_outdated) = (None, None, false, false);
+        (self.from, self.after, self.wrapped, self.is_outdated) =
+            (None, None, false, self.is_withdrawn);
         self.last = Some(std::mem::take(&mut self.tally));
     }
 

@@ -8,18 +8,18 @@ use crate::{
     fsck::{blocks, tables},
     leadership::paths,
     members,
-    repair::{cold, last_copies, policies, retire},
+    repair::{cold, last_copies, losses, policies, retire},
     sessions::inquiry,
     snapshots::{offsite, pins, requests, undo, usage},
     space::{propagated, quotas},
     standby::stream,
 };
 use bytes::Bytes;
-use dfs_meta::history::space::SpaceChange;
 use dfs_meta::machines::{MachinesChange, events};
+use dfs_meta::{command::BackupChange, history::space::SpaceChange};
 use dfs_proto::service::{
-    ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances,
-    Holders, LastCopies, Leave, Occupancy, QuotaRule, Removals,
+    BackupSpace, ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fleet,
+    Hindrances, Holders, LastCopies, Leave, LossCursor, LostFiles, Occupancy, QuotaRule, Removals,
 };
 use dfs_proto::{
     activity::{Overview, UserLoad},
@@ -408,6 +408,15 @@ impl Admin for AdminService {
         blocks::blocks(&self.leader.repair, after, limit).await
     }
 
+    async fn lost_files(
+        self,
+        _: Context,
+        from: LossCursor,
+        suspects: Vec<BlockId>,
+    ) -> Result<LostFiles, FsError> {
+        losses::lost_files(&self.leader.repair, from, suspects).await
+    }
+
     async fn blocks_of(
         self,
         _: Context,
@@ -458,6 +467,14 @@ impl Admin for AdminService {
             self.leader.sessions.drain_patiently().await?;
         }
         stream::backup(&self.leader.standby, at).await
+    }
+
+    async fn confirm_backup(self, _: Context, number: u64) -> Result<(), FsError> {
+        stream::change_backups(&self.leader.standby, BackupChange::Stored(number)).await
+    }
+
+    async fn backup_space(self, _: Context) -> Result<Option<BackupSpace>, FsError> {
+        self.leader.snapshots.backup_space()
     }
 
     async fn snapshot_space(self, _: Context) -> Result<SnapshotSpace, FsError> {

@@ -532,6 +532,7 @@ impl Master for MasterService {
                 self.leader.repair.replicas.note_damaged(block, minion);
             } else {
                 tracing::debug!(%block, %minion, "a client could not read: {why}");
+                self.leader.repair.replicas.findings.lock().doubt(block);
             }
         }
         Ok(())

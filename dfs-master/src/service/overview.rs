@@ -241,6 +241,7 @@ impl AdminService {
                 survey.is_current(),
             )
         };
+        let surveyed = surveyed && !machines::recovered::may_hide_losses(leader);
         let minions = self.minions(now);
         let log = leader.host.group.progress();
         let (standby_copies, missing_standbys) = self.standbys(log.2, now);

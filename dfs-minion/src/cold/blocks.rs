@@ -9,7 +9,7 @@ use dfs_proto::{
     error::BlockError,
     id::{BlockId, MinionId},
     payload::Gathered,
-    service::{BlockBytes, GivenUp},
+    service::{BlockBytes, GAPS_PER_QUESTION_MAX, GivenUp},
 };
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -122,6 +122,49 @@ impl Blocks {
             .manifest
             .holes();
         Ok(GivenUp { count: 0, ranges })
+    }
+
+    /// Whether this minion lacks bytes of each range. Unless it `reads`, an undamaged form is judged by
+    /// its length and its holes.
+    pub(crate) async fn gaps(
+        &self,
+        block: BlockId,
+        ranges: &[(u32, u32)],
+        reads: bool,
+    ) -> Result<Vec<bool>, BlockError> {
+        if ranges.len() > GAPS_PER_QUESTION_MAX {
+            return Err(BlockError::Malformed("too many ranges".to_owned()));
+        }
+        let holes = match self.given_up(block).await {
+            Ok(given_up) => given_up.ranges,
+            // An open replica has no holes, and the reads judge a damaged one.
+            Err(BlockError::Short { .. } | BlockError::Damaged { .. }) => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        let replica = self.links.store.replica(block);
+        let reads = reads || replica.is_some_and(|own| own.damaged);
+        let mut gaps = Vec::with_capacity(ranges.len());
+        for &(start, end) in ranges {
+            let hole = holes.get(holes.partition_point(|(_, until)| *until <= start));
+            let is_absent = hole.is_some_and(|(from, _)| *from < end)
+                || replica.is_some_and(|own| own.length < end);
+            gaps.push(is_absent || reads && self.fails(block, (start, end)).await?);
+        }
+        Ok(gaps)
+    }
+
+    /// Whether a read fails for good.
+    async fn fails(&self, block: BlockId, range: (u32, u32)) -> Result<bool, BlockError> {
+        match self.read(Some(Work::Repair), block, range, None).await {
+            Ok(_) => Ok(false),
+            Err(
+                BlockError::Damaged { .. }
+                | BlockError::Short { .. }
+                | BlockError::Gone(_)
+                | BlockError::NotHere(_),
+            ) => Ok(true),
+            Err(error) => Err(error),
+        }
     }
 
     /// The block offsets at which the data shards begin, each with the minion to ask.

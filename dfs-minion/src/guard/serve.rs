@@ -137,6 +137,7 @@ impl<S> Guarded<S> {
             | Call::Standby { .. }
             | Call::ReadStandby { .. }
             | Call::Summon { .. }
+            | Call::Gaps { .. }
             | Call::Master { .. }
             | Call::Lineage { .. } => {}
         }

@@ -191,6 +191,10 @@ impl Reader<'_> {
         let began = Instant::now();
         let read = others.read_around(start, end).await;
         pace.rest(began.elapsed()).await;
+        if matches!(read, Err(BlockError::Damaged { .. })) {
+            // The own replica may have what the others lack.
+            self.others = None;
+        }
         read
     }
 }

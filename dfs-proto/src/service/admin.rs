@@ -14,13 +14,13 @@ use crate::{
     id::{BlockId, InodeId, MinionId},
     log::{BackupPart, StreamSpot},
     name::Name,
-    service::check::{BlockRecord, TablesCheck, TablesCheckRequest},
+    service::check::{BlockRecord, LossCursor, LostFiles, TablesCheck, TablesCheckRequest},
     service::history::{
         Asker, Forgotten, PastEntries, Retention, Snapshots, Subject, UndoAnswer, UndoRequest,
         UndoState,
     },
     service::locator::GroupStatus,
-    service::space::{CauseSpace, DirectorySpace, Eviction, SnapshotSpace},
+    service::space::{BackupSpace, CauseSpace, DirectorySpace, Eviction, SnapshotSpace},
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing},
 };
@@ -371,4 +371,14 @@ pub trait Admin {
 
     /// The busiest users of all mounts. Since revision 13.
     async fn users() -> Result<Vec<UserLoad>, FsError>;
+
+    /// Records that the backup of this stream is complete and synced. Since revision 16.
+    async fn confirm_backup(stream: u64) -> Result<(), FsError>;
+
+    /// The space that a recent backup retains, if there is one. Since revision 16.
+    async fn backup_space() -> Result<Option<BackupSpace>, FsError>;
+
+    /// A page of the files that cannot be read. The minions test the `suspects`, which are blocks or
+    /// shards, and each block that the master doubts. Since revision 16.
+    async fn lost_files(from: LossCursor, suspects: Vec<BlockId>) -> Result<LostFiles, FsError>;
 }

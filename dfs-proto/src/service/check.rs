@@ -1,10 +1,17 @@
 //! Types for consistency checks (`dfs check`): the master's block records and table audit results.
 
-use crate::id::{BlockId, InodeId, MinionId};
+use crate::{
+    cold::StripeId,
+    id::{BlockId, InodeId, MinionId},
+};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of blocks in one reply.
 pub const BLOCKS_PER_ANSWER_MAX: u32 = 256;
+
+/// The maximum number of files in a block's record.
+pub const USERS_SAMPLE: usize = 4;
 
 /// The state of a replica in the master's tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -47,8 +54,60 @@ pub struct BlockRecord {
     pub replicas: Vec<ReplicaRecord>,
     /// Minions with a pending order for the block; their replicas may change.
     pub ordered: Vec<MinionId>,
-    /// Some of the files that reference the block.
+    /// The files that reference the block, or [`USERS_SAMPLE`] of them.
     pub inodes: Vec<InodeId>,
+}
+
+/// The maximum number of ranges in one question about the gaps of a block.
+pub const GAPS_PER_QUESTION_MAX: usize = 1024;
+
+/// The maximum number of suspected blocks in one request for lost files.
+pub const SUSPECTS_MAX: usize = 16_384;
+
+/// One name of a file with bytes that no minion delivers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LostFile {
+    /// The block that lacks the bytes. A file recurs for each such block.
+    pub block: BlockId,
+    /// The block's stripe, if it is coded.
+    pub stripe: Option<StripeId>,
+    /// The file.
+    pub inode: InodeId,
+    /// Its path, or its former one; `None` if the master found no name.
+    pub path: Option<Bytes>,
+    /// Whether the present file lacks the bytes. Otherwise only a snapshot does.
+    pub is_present: bool,
+    /// Whether a minion that does not answer may still have them.
+    pub is_awaited: bool,
+}
+
+/// The start of a page of lost files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LossCursor {
+    /// The first block.
+    pub block: BlockId,
+    /// The first of its files.
+    pub inode: InodeId,
+    /// The hard links of that file that earlier pages have.
+    pub links: usize,
+}
+
+impl LossCursor {
+    /// The start of the whole list.
+    pub const FIRST: LossCursor = LossCursor {
+        block: BlockId(0),
+        inode: InodeId(0),
+        links: 0,
+    };
+}
+
+/// A page of the lost files, ordered by block and inode.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LostFiles {
+    /// The files. A page can be empty before the end.
+    pub files: Vec<LostFile>,
+    /// The start of the next page, unless this is the last.
+    pub next: Option<LossCursor>,
 }
 
 /// A request to start or poll a table check.

@@ -207,4 +207,12 @@ pub trait Minion {
         start: u32,
         end: u32,
     ) -> Result<BackgroundBytes, BlockError>;
+
+    /// Whether this minion lacks bytes of each range, which has at most 1 MiB. It tries the bytes of a
+    /// damaged replica, and of any other form only if it `reads`. Needs revision 16.
+    async fn gaps(
+        block: BlockId,
+        ranges: Vec<(u32, u32)>,
+        reads: bool,
+    ) -> Result<Vec<bool>, BlockError>;
 }

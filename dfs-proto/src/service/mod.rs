@@ -31,8 +31,9 @@ pub use admin::{
 };
 pub use alarm::{Alarm, AlarmLabel};
 pub use check::{
-    BLOCKS_PER_ANSWER_MAX, BlockRecord, ReplicaRecord, Standing, TableFault, TablesCheck,
-    TablesCheckRequest,
+    BLOCKS_PER_ANSWER_MAX, BlockRecord, GAPS_PER_QUESTION_MAX, LossCursor, LostFile, LostFiles,
+    ReplicaRecord, SUSPECTS_MAX, Standing, TableFault, TablesCheck, TablesCheckRequest,
+    USERS_SAMPLE,
 };
 pub use cold::{ColdAfter, ColdRule, ColdSetting, ColdStatus, ShapeStatus};
 pub use condition::{Condition, DrainStatus, LastCopies, MountState, MountStatus};
@@ -74,7 +75,7 @@ pub use past::{
     Erased, Erasing, NAME_CACHED, NAMED_MAX, NamedSnapshot, NamedSnapshots, PINNED_MAX, PastAnswer,
     PastDirectory, PastName, PastQuery, PastRequest,
 };
-pub use space::{CauseSpace, DirectorySpace, Eviction, EvictionCause, SnapshotSpace};
+pub use space::{BackupSpace, CauseSpace, DirectorySpace, Eviction, EvictionCause, SnapshotSpace};
 pub use status::{MinionStatus, RepairProgress, SessionStatus, Status};
 pub use trust::{AUDIT_ENTRIES_PER_ANSWER_MAX, Invite, Revocation};
 pub use trust::{RENEWAL_POLL, Renewal, RenewalStep, Unrenewed};

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
-const REVISION: u8 = 15;
+const REVISION: u8 = 16;
 /// The first revision with the services and calls for several masters.
 pub const GROUP_REVISION: u8 = 2;
 /// The first revision with acquisitions.
@@ -71,6 +71,10 @@ pub const USERS_REVISION: u8 = 13;
 pub const SOURCES_REVISION: u8 = 14;
 /// The first revision with the calls for directories that several sessions change.
 pub const HOT_REVISION: u8 = 15;
+/// The first revision in which a backup of the masters retains moved bytes.
+pub const BACKUP_REVISION: u8 = 16;
+/// The first revision whose masters name lost files, and whose minions name the bytes that they lack.
+pub const LOSSES_REVISION: u8 = 16;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

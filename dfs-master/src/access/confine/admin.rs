@@ -83,6 +83,8 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::Hindrances { .. }
         | Call::Events { .. }
         | Call::ExpectBackup { .. }
+        | Call::ConfirmBackup { .. }
+        | Call::BackupSpace {}
         | Call::LastCopies { .. }
         | Call::ClearMounts { .. }
         | Call::NameSnapshot { .. }
@@ -96,6 +98,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::RemoveMinion { .. }
         | Call::Blocks { .. }
         | Call::BlocksOf { .. }
+        | Call::LostFiles { .. }
         | Call::PathsOf { .. }
         | Call::Heal { .. }
         | Call::Compare { .. }

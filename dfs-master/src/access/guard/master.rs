@@ -81,6 +81,15 @@ impl Serve for Guarded<MasterService> {
         if let Some(confined) = confined {
             confined.translate(&mut reply);
         }
+        for layout in capability::layouts_in(&mut reply) {
+            // A reader waits for each listed minion, and a removed one never answers.
+            let roster = guard.leader.minions.roster.lock();
+            for place in &mut layout.blocks {
+                place
+                    .replicas
+                    .retain(|minion| roster.get(*minion).is_some());
+            }
+        }
         if let Some((session, _)) = call {
             capability::sign_reply(&guard.leader.trust, &guard.access, session, &mut reply);
         }

@@ -97,12 +97,14 @@ permit! { AdminRequest, AdminResponse,
     [OPEN, ADMIN, CLIENT] => [SnapshotSpace, Occupancy, Evictions, Exclusions, Masters, MastersBehind],
     [OPEN, ADMIN] => [SnapshotDirectories, SnapshotCauses, SetSnapshotFloor, SetExclusion, Lead, RemoveMaster],
     [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances, DiskNotes, OffsiteProgress],
+    [OPEN, ADMIN] => [ConfirmBackup],
+    [OPEN, ADMIN, CLIENT] => [BackupSpace],
     [OPEN, ADMIN] => [SetDefaultQuota, QuotaRules],
     [OPEN, ADMIN, MINION] => [Leave, LastCopies],
     [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
     [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],
     [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules, Usage, Diff, PollErase, Holders, Removals, Remover],
-    [OPEN, ADMIN] => [SetCold, Propagated, OffsiteDetails, Users],
+    [OPEN, ADMIN] => [LostFiles, SetCold, Propagated, OffsiteDetails, Users],
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.

@@ -26,16 +26,7 @@ pub(crate) fn sign_reply(
     let Some(holder) = access.principal() else {
         return;
     };
-    let all = match reply {
-        Reply::Acquire(Ok(acquired)) => {
-            let contents = acquired
-                .answer
-                .iter_mut()
-                .filter_map(|one| one.content.as_mut());
-            contents.filter_map(layout_of).map(Blocks::Stored).collect()
-        }
-        reply => Vec::from_iter(blocks_in(reply)),
-    };
+    let all = all_blocks_in(reply);
     if all.is_empty() {
         return;
     }
@@ -84,6 +75,29 @@ pub(crate) fn inspection(trust: &TrustState, access: &Access, minion: MinionId) 
 enum Blocks<'a> {
     New(&'a mut BlockPlace),
     Stored(&'a mut Layout),
+}
+
+/// The layouts of files in a reply.
+pub(crate) fn layouts_in(reply: &mut Reply) -> impl Iterator<Item = &mut Layout> {
+    all_blocks_in(reply)
+        .into_iter()
+        .filter_map(|blocks| match blocks {
+            Blocks::Stored(layout) => Some(layout),
+            Blocks::New(_) => None,
+        })
+}
+
+fn all_blocks_in(reply: &mut Reply) -> Vec<Blocks<'_>> {
+    match reply {
+        Reply::Acquire(Ok(acquired)) => {
+            let contents = acquired
+                .answer
+                .iter_mut()
+                .filter_map(|one| one.content.as_mut());
+            contents.filter_map(layout_of).map(Blocks::Stored).collect()
+        }
+        reply => Vec::from_iter(blocks_in(reply)),
+    }
 }
 
 fn blocks_in(reply: &mut Reply) -> Option<Blocks<'_>> {

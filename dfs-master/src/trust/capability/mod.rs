@@ -7,5 +7,5 @@ mod clients;
 mod minions;
 mod signer;
 
-pub(crate) use clients::{inspection, sign_reply};
+pub(crate) use clients::{inspection, layouts_in, sign_reply};
 pub(crate) use minions::equip;

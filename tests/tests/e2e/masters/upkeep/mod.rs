@@ -1,6 +1,7 @@
 //! Tests reboots, disks, the health of mounts, notifications, and the printed remedies of alarms.
 
 mod disks;
+mod losses;
 mod mounts;
 mod notifications;
 mod reboots;

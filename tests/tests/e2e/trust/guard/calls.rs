@@ -178,6 +178,8 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Minion, Admin] Leave { machine: "none".to_owned(), leave: dfs_proto::service::Leave::Cancelled }
         [Admin] Events { before: 1, limit: 1 }
         [Admin] ExpectBackup { within: None }
+        [Admin] ConfirmBackup { stream: 0 }
+        [Client, Admin] BackupSpace {}
         [Client, Minion, Master, Admin] Condition { lists_sessions: true }
         [Minion, Admin] LastCopies { minions: vec![minion], leave: false }
         [Admin] ClearMounts { machine: "none".to_owned() }
@@ -197,6 +199,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Client, Admin] Usage { asker: Asker::privileged(), request: dfs_proto::service::UsageRequest { token: 1, directory: InodeId::ROOT, by_owner: false } }
         [Admin] Propagated {}
         [Admin] Users {}
+        [Admin] LostFiles { from: dfs_proto::service::LossCursor::FIRST, suspects: vec![] }
         [Client, Admin] Holders { inode: InodeId::ROOT, is_detailed: true }
         [Client, Admin] Removals { asker: Asker::privileged(), subject: subject(), after: None }
         [Client, Admin] Remover { token: 9 }
@@ -286,6 +289,7 @@ pub(super) fn minion() -> Calls<MinionRequest> {
         [Minion, Admin] ChangeDisk { path: "/none".to_owned(), change: dfs_proto::service::DiskChange::Remove }
         [Master] Standby {}
         [Master] Lineage {}
+        [Master] Gaps { block, ranges: vec![], reads: false }
         [Master] Summon { master: String::new() }
         [Client] Master {}
         [Master] ReadStandby { file: StandbyFile::Snapshot, offset: 0 }
