@@ -16,6 +16,7 @@ mod distance;
 mod faults;
 mod halves;
 mod invariants;
+mod losses;
 mod machine;
 mod margin;
 mod masters;
@@ -34,7 +35,7 @@ use dfs_host::{
     logs,
 };
 use dfs_tests::wait::Stopwatch;
-use run::{run, run_directed, run_years};
+use run::{run, run_directed, run_loss, run_years};
 use world::Kind;
 
 use std::{
@@ -173,16 +174,19 @@ fn one_seed() {
     let periods = scenario
         .strip_prefix(YEARS)
         .map(|n| n.parse().expect("a number"));
-    let steps = (scenario != STORM && periods.is_none()).then(|| scenarios::named(&scenario));
+    let loss = losses::named(&scenario);
+    let steps = (scenario != STORM && periods.is_none() && loss.is_none())
+        .then(|| scenarios::named(&scenario));
     // Uses a fresh thread, which has not yet read the clock or drawn random bytes.
     let one = std::thread::Builder::new()
         .stack_size(16 << 20)
         .spawn(move || {
             machine::simulate(seed);
             logs::init(logs::LogFormat::Human, LOGGED);
-            match periods {
-                Some(periods) => run_years(seed, periods),
-                None => steps.map_or_else(|| run(seed, masters(seed), kind(seed)), run_directed),
+            match (periods, loss) {
+                (Some(periods), _) => run_years(seed, periods),
+                (_, Some((loss, is_coded))) => run_loss(loss, is_coded),
+                _ => steps.map_or_else(|| run(seed, masters(seed), kind(seed)), run_directed),
             }
         });
     let report = one.expect("starts").join().expect("see the panic above");

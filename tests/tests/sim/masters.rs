@@ -278,6 +278,15 @@ pub(crate) fn empty(world: &World, place: Place) {
     }
 }
 
+/// Like [`empty`], and clears the tables at once.
+pub(crate) fn wipe(world: &World, place: Place) {
+    empty(world, place);
+    world
+        .masters
+        .tables(place)
+        .restore(&MemoryTables::default());
+}
+
 /// Runs a master, restarting it whenever it exits.
 pub(crate) async fn live(world: Rc<World>, place: Place) -> turmoil::Result {
     loop {

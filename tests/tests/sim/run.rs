@@ -9,6 +9,7 @@ use crate::{
     invariants::{
         copies, delivery, leftovers, promises, sessions::Ended, snapshots, stripes, tables,
     },
+    losses::{self, Loss},
     machine, margin, masters,
     network::Simulated,
     progress,
@@ -89,6 +90,9 @@ pub(crate) fn run(seed: u64, masters: usize, kind: Kind) -> Report {
         Kind::Slow => run.slow_down(&mut faults.struck),
         _ => run.storm(&mut faults),
     };
+    let loss = Loss::ALL.get(usize::try_from(seed % 5).expect("is small"));
+    let ended = ended
+        .and_then(|()| loss.map_or(Some(()), |loss| losses::suffer(&mut run, *loss).map(drop)));
     run.report(ended, faults.struck)
 }
 
@@ -97,6 +101,25 @@ pub(crate) fn run_directed(scenario: Scenario) -> Report {
     watch_panics();
     let mut run = Run::new(3, MINIONS[0], Kind::Separate);
     let ended = run.follow(scenario);
+    run.report(ended, 1)
+}
+
+/// Like [`run`], with only a loss of data, which must cost some files.
+pub(crate) fn run_loss(loss: Loss, is_coded: bool) -> Report {
+    watch_panics();
+    let mut run = Run::new(3, if is_coded { 6 } else { MINIONS[0] }, Kind::Separate);
+    run.world.end();
+    let ended = run.start_work().and_then(|()| {
+        if is_coded {
+            run.errand("the administrator", RECOVERY, async |_| {
+                losses::code_all().await
+            })?;
+        }
+        if losses::suffer(&mut run, loss)? == 0 {
+            run.world.book().violated("no file was lost".to_owned());
+        }
+        Some(())
+    });
     run.report(ended, 1)
 }
 
@@ -137,6 +160,8 @@ pub(crate) struct Run {
     pub(crate) world: Rc<World>,
     pub(crate) sim: turmoil::Sim<'static>,
     ended: Ended,
+    /// Whether data is destroyed on purpose, so that blocks and ended sessions may be lost.
+    pub(crate) is_losing: bool,
 }
 
 impl Run {
@@ -160,6 +185,7 @@ impl Run {
             world,
             sim,
             ended: Ended::default(),
+            is_losing: false,
         }
     }
 
@@ -170,7 +196,7 @@ impl Run {
             self.world.book().violated(format!("a host ended: {error}"));
         }
         let now = self.sim.elapsed();
-        if now.subsec_millis() % 100 == 0 {
+        if now.subsec_millis() % 100 == 0 && !self.is_losing {
             self.ended.step(&self.world);
             if self.world.masters.has_admitted_clone() {
                 self.world
@@ -180,7 +206,9 @@ impl Run {
         }
         if now.as_millis().is_multiple_of(TABLES_EVERY.as_millis()) {
             tables::step(&self.world);
-            stripes::step(&self.world);
+            if !self.is_losing {
+                stripes::step(&self.world);
+            }
         }
         for panic in PANICS.take() {
             self.world

@@ -76,7 +76,7 @@ fn leader(run: &Run) -> Place {
     run.world.masters.leading().expect("they are settled").0
 }
 
-fn stop(run: &mut Run, places: &[Place]) {
+pub(crate) fn stop(run: &mut Run, places: &[Place]) {
     tracing::info!(target: "sim", ?places, "machines stopped");
     for place in places {
         run.sim.crash(place.name());
@@ -85,7 +85,7 @@ fn stop(run: &mut Run, places: &[Place]) {
 }
 
 /// Starts those of the machines that are stopped.
-fn start(run: &mut Run, places: &[Place]) {
+pub(crate) fn start(run: &mut Run, places: &[Place]) {
     tracing::info!(target: "sim", ?places, "machines started");
     for place in places {
         if !run.sim.is_host_running(place.name()) {

@@ -37,6 +37,19 @@ impl Found {
 
 /// Returns everything below the directory `top`, whose path is `path`.
 pub(crate) async fn survey(dfs: &Dfs, top: InodeId, path: &str) -> Result<Vec<Found>, Error> {
+    let mut all = names(dfs, top, path).await?;
+    for one in all
+        .iter_mut()
+        .filter(|one| one.attr.kind != FileKind::Directory)
+    {
+        let file = dfs.open(one.attr.inode, OpenHow::default()).await?.file;
+        one.bytes = read(&file, 0, usize::try_from(one.attr.size).expect("is small")).await?;
+    }
+    Ok(all)
+}
+
+/// Like [`survey`], without the contents.
+pub(crate) async fn names(dfs: &Dfs, top: InodeId, path: &str) -> Result<Vec<Found>, Error> {
     let (mut all, mut pages) = (Vec::new(), vec![(top, path.to_owned(), 0)]);
     while let Some((parent, above, after)) = pages.pop() {
         let listing = dfs.readdir(parent, after, 1000, true).await?;
@@ -44,12 +57,9 @@ pub(crate) async fn survey(dfs: &Dfs, top: InodeId, path: &str) -> Result<Vec<Fo
         pages.extend(last.map(|last| (parent, above.clone(), last.cookie)));
         for entry in &listing.entries {
             let (name, attr) = (entry.name.to_string(), dfs.getattr(entry.inode).await?);
-            let (path, mut bytes) = (format!("{above}/{name}"), Bytes::new());
+            let (path, bytes) = (format!("{above}/{name}"), Bytes::new());
             if attr.kind == FileKind::Directory {
                 pages.push((attr.inode, path.clone(), 0));
-            } else {
-                let file = dfs.open(attr.inode, OpenHow::default()).await?.file;
-                bytes = read(&file, 0, usize::try_from(attr.size).expect("is small")).await?;
             }
             all.push(Found {
                 parent,
