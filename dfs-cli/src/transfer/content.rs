@@ -10,6 +10,7 @@ use dfs_proto::attr::FileKind;
 use std::{
     fs::File,
     io::{self, ErrorKind, Write},
+    os::unix::fs::MetadataExt,
 };
 
 /// The bytes of one read.
@@ -25,6 +26,18 @@ pub(super) struct Content<'a> {
 impl Content<'_> {
     /// Writes all bytes to a stream, with zeros for holes.
     pub(super) fn print(mut self, mut stream: &File, shown: &str) -> Result<(), Failure> {
+        // A mount and a session name their device differently, so the size and the time confirm the number.
+        let (source, output) = (
+            self.source.stat(),
+            stream.metadata().map_err(cannot("write", shown))?,
+        );
+        let modified = i128::from(output.mtime()) * 1_000_000_000 + i128::from(output.mtime_nsec());
+        let own = (source.inode, source.size, source.times[1].as_nanos());
+        if source.size > 0 && output.is_file() && (output.ino(), output.len(), modified) == own {
+            return Err(cannot("read", self.shown)(io::Error::other(
+                "it is also the output",
+            )));
+        }
         let mut write = |_, bytes: &[u8]| stream.write_all(bytes).map_err(cannot("write", shown));
         self.pour(false, &mut write).map(drop)
     }

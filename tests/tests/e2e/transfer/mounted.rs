@@ -14,6 +14,7 @@ mod as_root {
                 echo $n > $logs/$n.txt; code=0; dfs get $logs/*.txt 2> said || code=$?; test $code = 2; grep 'dfs cat' said
             done
             test "$(dfs cat $logs/*.txt | xargs)" = '1 2 3'; dfs get $logs/1.txt $logs/new
+            refuses "also the output" sh -c "dfs cat $logs/*.txt > $logs/z.txt; dfs cat $logs/*.txt > $logs/z.txt"; test "$(xargs < $logs/z.txt)" = "1 2 3"
             dfs get -T $logs/[12].txt; dfs undo $logs/2.txt --as second; test $(cat $logs/second) = 2
             exec 3> $logs/open; seq 9000 >&3; echo -n end >&3; dfs get /logs/1.txt $logs/open; exec 3>&-
             dfs undo $logs/open --as closed; test $(tail -1 $logs/closed) = end
