@@ -205,7 +205,7 @@ mod waiting_as_root {
                 "printf '#!/bin/bash\\n%s\\nexit 255' '{link}' > bin/ssh; chmod +x bin/ssh; PATH=$PWD/bin:$PATH; {command}"
             )
         };
-        let cut = |bytes| format!("exec 3<&0; exec stdbuf -o0 head -c {bytes} < <(SFTP <&3)");
+        let cut = |bytes| format!("exec 3<&0; stdbuf -o0 head -c {bytes} < <(SFTP <&3)");
         let packs = "find far/data -type f ! -name '*temp*'";
         a.ok("mkdir bin; head -c 24M /dev/urandom > mnt/dfs/file");
         a.ok(&over(
