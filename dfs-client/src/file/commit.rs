@@ -412,7 +412,9 @@ impl State {
             let Stage::Sent(sent) = &batch.stage else {
                 break;
             };
-            if !ready.is_empty() && extents.len() + sent.extents.len() > EXTENTS_PER_COMMIT_MAX {
+            let is_full =
+                !ready.is_empty() && extents.len() + sent.extents.len() > EXTENTS_PER_COMMIT_MAX;
+            if is_full || batch.is_outdated() {
                 break;
             }
             extents.extend(&sent.extents);

@@ -7,7 +7,7 @@
 
 use super::{
     load::{fetch_all, plan_of},
-    state::{ALL, Batch, Buffered, Content, File, Origin, Stage, State},
+    state::{ALL, Buffered, Content, File, Origin, Stage, State},
 };
 use crate::{
     error::Error,
@@ -48,7 +48,9 @@ pub(super) struct Proposed<'a>(&'a File);
 
 impl Proposed<'_> {
     pub(super) fn begin(file: &File, upto: u64) -> Proposed<'_> {
-        file.state.lock().proposed = Some((Instant::now(), upto));
+        let (mut state, now) = (file.state.lock(), Instant::now());
+        state.proposed = Some((now, upto));
+        state.attempted_at.get_or_insert(now);
         Proposed(file)
     }
 }
@@ -179,7 +181,7 @@ impl File {
         self.note_conflict(conflicts);
         let (era, differences) = {
             let state = self.state.lock();
-            (state.origins.era, state.differences(number))
+            (state.origins.era, state.differences())
         };
         let differences = match differences {
             Ok(differences) => differences,
@@ -251,11 +253,13 @@ impl File {
         differences: &[Difference],
         failures: u32,
     ) -> Result<Vec<Fetched>, (BlockId, Unread)> {
-        let mut fetched = Vec::new();
+        // Many small ranges cost less as whole fetch units, which they share.
+        let (mut fetched, in_units) =
+            (Vec::new(), differences.len() > FETCHES_MAX && failures == 0);
         for some in differences.chunks(FETCHES_MAX) {
             let both = some.iter().map(|Difference { old, new }| {
-                let old = OptionFuture::from(old.clone().map(|old| self.fetch_span(old)));
-                join(old, self.fetch_span(new.clone()))
+                let old = OptionFuture::from(old.clone().map(|old| self.fetch_span(old, in_units)));
+                join(old, self.fetch_span(new.clone(), in_units))
             });
             for (one, (old, new)) in some.iter().zip(join_all(Vec::from_iter(both)).await) {
                 let old = match old {
@@ -269,9 +273,9 @@ impl File {
         Ok(fetched)
     }
 
-    async fn fetch_span(&self, span: Span) -> Result<Bytes, (BlockId, Unread)> {
+    async fn fetch_span(&self, span: Span, in_units: bool) -> Result<Bytes, (BlockId, Unread)> {
         let plan = Plan { spans: vec![span] };
-        fetch_all(&self.core.fetcher, &plan, false)
+        fetch_all(&self.core.fetcher, &plan, in_units)
             .await
             .map(gather)
     }
@@ -335,29 +339,29 @@ impl State {
         }
     }
 
-    /// Returns the first doubt about the batches that could be proposed.
+    /// Returns the first doubt about the batches that could be proposed. Later outdated batches wait
+    /// for the commit of the earlier ones, so that each merge ends in progress.
     pub(super) fn doubt(&self, now: Duration) -> Option<Doubt> {
         let batches = self.buffer.batches().iter();
-        let mut ready = batches.take_while(|batch| !matches!(batch.stage, Stage::Sending));
-        ready.find_map(|batch| {
-            let mut ranges = batch.pages.iter().map(|(range, _)| range);
-            match batch.is_outdated() {
-                true => Some(Doubt::Outdated(batch.number)),
-                false => ranges
-                    .find(|range| self.doubts_layout(*range, now))
-                    .map(Doubt::Layout),
-            }
-        })
+        let ready = batches.take_while(|batch| !matches!(batch.stage, Stage::Sending));
+        let front = ready.clone().next()?;
+        if front.is_outdated() {
+            return Some(Doubt::Outdated(front.number));
+        }
+        let mut pages = ready.flat_map(|batch| batch.pages.iter());
+        let (range, _) =
+            pages.find(|(range, origin)| origin.is_none() && self.doubts_layout(*range, now))?;
+        Some(Doubt::Layout(range))
     }
 
-    /// Returns the changes under the outdated pages of a batch, or a range whose extents are not cached.
-    fn differences(&self, number: u64) -> Result<Vec<Difference>, FileRange> {
-        let batches = self.buffer.batches().iter();
-        let earlier = batches.clone().take_while(|batch| batch.number != number);
-        let writes = Vec::from_iter(earlier.flat_map(|batch| batch.segments.clone()));
-        let pages = batches
-            .filter(|batch| batch.number == number)
-            .flat_map(|batch: &Batch| batch.pages.iter());
+    /// Returns the changes under the outdated pages of the first batch, or a range whose extents are not cached.
+    fn differences(&self) -> Result<Vec<Difference>, FileRange> {
+        let pages = self
+            .buffer
+            .batches()
+            .front()
+            .into_iter()
+            .flat_map(|batch| batch.pages.iter());
         let (content, size) = (&self.committed.content, self.committed.attr.size);
         let mut differences = Vec::new();
         for (range, origin) in pages {
@@ -368,7 +372,7 @@ impl State {
             else {
                 continue;
             };
-            for new in spans((content, size), &writes, range).ok_or(range)? {
+            for new in spans((content, size), &[], range).ok_or(range)? {
                 let then = (&former.content, former.size);
                 let Some(old) = spans(then, &former.writes[..*count], new.range) else {
                     differences.push(Difference { old: None, new });

@@ -297,6 +297,7 @@ impl OpenFile {
             biased;
             () = async {}, if is_taken => {}
             room = room => room?,
+            () = self.file.until_held_up() => self.core.dirty.overdraw(len),
             // No room returns before the collection, which needs all pages.
             () = self.core.master.backlog.until(|backlog| backlog.is_interrupted()) => self.core.dirty.overdraw(len),
         }

@@ -137,6 +137,31 @@ impl File {
         }
     }
 
+    /// Returns once an invalidation waits for room that a commit holds while it waits for other clients,
+    /// or loses to their commits. Their invalidations may take long too, or wait for this one (L3).
+    pub(crate) async fn until_held_up(&self) {
+        let is_held_up = || {
+            let state = self.state.lock();
+            let is_late = |since: Instant| since.elapsed() >= PROPOSED_WAITS[1];
+            state.pages.is_invalidating()
+                && state.proposed.is_some()
+                && state.attempted_at.is_some_and(is_late)
+        };
+        while !is_held_up() {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Returns a number that changes while a flush advances. The wait of mapped pages for the master
+    /// counts as progress, because a recall passes it.
+    fn flush_mark(&self, began: Instant) -> u64 {
+        let state = self.state.lock();
+        let is_passed = state.mapping != Mapping::Impossible
+            && state.buffered != Buffered::Claimed
+            && state.proposed.is_some();
+        state.buffer.bytes() + u64::from(is_passed) * began.elapsed().as_secs()
+    }
+
     /// Commits all writes for as long as there is progress.
     pub(crate) async fn commit_all(self: &Arc<Self>) {
         if !self.is_unsent() {
@@ -148,12 +173,13 @@ impl File {
                 sleep(RETRY_INTERVAL).await;
             }
         };
+        let began = Instant::now();
         let stalled = async {
             tokio::select! {
                 biased;
                 // The traffic of other files is no progress then.
                 () = self.until_starved(STARVED_WAIT) => {}
-                () = Progress::until_stalled(&self.core, || self.unsent(), || COMMIT_WAIT) => {}
+                () = Progress::until_stalled(&self.core, || self.flush_mark(began), || COMMIT_WAIT) => {}
             }
         };
         tokio::select! {

@@ -62,6 +62,8 @@ pub(in crate::file) struct State {
     pub(in crate::file) buffered: Buffered,
     /// The start and the last batch of the commit that the master has not answered.
     pub(in crate::file) proposed: Option<(Instant, u64)>,
+    /// The first attempt of a commit that the master has not accepted yet.
+    pub(in crate::file) attempted_at: Option<Instant>,
     /// The journal gets the bytes of each write (J9).
     pub(in crate::file) records_writes: bool,
     /// The journal's mark of uncommitted data that a successor cannot send.
@@ -134,6 +136,7 @@ impl File {
             mapping: Mapping::Impossible,
             buffered: Buffered::Released,
             proposed: None,
+            attempted_at: None,
             records_writes: false,
             unsent: None,
         };
@@ -554,8 +557,9 @@ impl State {
         is_replaced
     }
 
-    /// Removes the journal's mark if no uncommitted data is left.
+    /// Ends the attempts of a commit, and removes the journal's mark if no uncommitted data is left.
     pub(in crate::file) fn note_sent(&mut self) {
+        self.attempted_at = None;
         self.unsent.take_if(|_| self.buffer.is_empty());
     }
 

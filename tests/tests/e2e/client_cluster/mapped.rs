@@ -4,11 +4,12 @@ use super::{create, open, read, tapped::Tapped, whole, write};
 use dfs_client::{CacheHolder, Dfs, Error, OpenFile, Settings};
 use dfs_proto::{
     attr::SetAttr,
+    change::Change,
     error::{BlockError, FsError},
     extent::FileRange,
     id::{BlockId, InodeId},
     name::Name,
-    service::{MinionRequest, MinionResponse},
+    service::{MasterRequest, MinionRequest, MinionResponse},
     session::Recall,
     view::EXTENTS_PER_ANSWER_MAX,
 };
@@ -83,9 +84,10 @@ struct Program {
 
 impl Program {
     /// The client has no read cache, so that each origin must come from a minion.
-    async fn start(cluster: &Tapped, inode: InodeId) -> Program {
+    async fn with_buffer(cluster: &Tapped, inode: InodeId, dirty_bytes: u64) -> Program {
         let settings = Settings {
             cache_bytes: 0,
+            dirty_bytes,
             ..cluster.settings()
         };
         let kernel = Kernel::default();
@@ -144,7 +146,10 @@ async fn make(dfs: &Dfs, name: &str, len: usize, filled: &[(usize, usize)]) -> (
 }
 
 async fn start<const N: usize>(cluster: &Tapped, inode: InodeId) -> [Program; N] {
-    let programs = join_all((0..N).map(|_| Program::start(cluster, inode))).await;
+    let programs = join_all(
+        (0..N).map(|_| Program::with_buffer(cluster, inode, Settings::default().dirty_bytes)),
+    )
+    .await;
     programs.try_into().ok().unwrap()
 }
 
@@ -298,6 +303,36 @@ async fn busy_mappings_of_other_clients_do_not_starve_an_msync() {
         () = syncs => {}
     }
     assert_eq!(whole(&dfs, inode).await[0], 29);
+}
+
+#[tokio::test]
+async fn a_recall_takes_more_pages_than_the_buffer_holds_while_their_commit_waits() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let len = 8 << 20;
+    let (inode, _) = make(&dfs, "file", len, &[]).await;
+    let [other] = start(&cluster, inode).await;
+    let ours = Program::with_buffer(&cluster, inode, 1 << 20).await;
+    for at in (0..len).step_by(PAGE) {
+        ours.store(at, 1).await;
+    }
+    // Our first commit is held back, as if it waited for a client with many dirty pages.
+    let until = Instant::now() + 25 * SECOND;
+    cluster.master.on_request(move |request| {
+        let is_commit = matches!(
+            request,
+            MasterRequest::Change {
+                change: Change::Commit { .. },
+                ..
+            }
+        );
+        !is_commit || Instant::now() >= until
+    });
+    write(&other.file, 1, &[2]).await;
+    pass(25 * SECOND).await;
+    ours.msync().await.unwrap();
+    let found = whole(&dfs, inode).await;
+    assert!(found[1] == 2 && found.iter().step_by(PAGE).all(|byte| *byte == 1));
 }
 
 #[tokio::test]
