@@ -90,7 +90,6 @@ pub(crate) struct File {
     pub(in crate::file) progress: Notify,
     /// The dedicated block for large flushes.
     pub(in crate::file) stream: Share,
-    /// The lock owners.
     pub(crate) locks: Locks,
     /// The file was created without a name and has not been linked yet.
     pub(crate) unnamed: AtomicBool,
@@ -590,7 +589,6 @@ impl State {
         self.must_clip() && self.buffer.end() > self.committed.attr.size
     }
 
-    /// Whether writes may be buffered.
     pub(in crate::file) fn may_write(&self) -> bool {
         self.has_write_lease() && self.lease.takes_writes()
     }
