@@ -28,6 +28,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use std::{collections::HashMap, num::NonZeroUsize, sync::Arc, time::Duration};
 
+/// The hard links of one file that a recall expires in the cache holder.
+const LINKS_MAX: usize = 16;
 /// Sized for the tree of a large project, because an eviction also invalidates the kernel's entry.
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(262_144).expect("not zero");
 const NAMES_MAX: NonZeroUsize = NonZeroUsize::new(262_144).expect("not zero");
@@ -47,8 +49,8 @@ struct Known {
     pages: Option<u64>,
     /// The directory of the last lookup. For a leased directory, this is its only parent.
     parent: Option<InodeId>,
-    /// The name under which the cache holder last received the inode, or else any name.
-    granted: Option<(InodeId, Name)>,
+    /// The latest hard links under which the cache holder received the inode, or else any name.
+    granted: Vec<(InodeId, Name)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -173,23 +175,37 @@ impl Attrs {
     /// Records the name under which the cache holder receives an inode.
     pub(crate) fn note_granted(&self, inode: InodeId, parent: InodeId, name: &Name) {
         if let Some(known) = self.inodes.lock().peek_mut(&inode) {
-            let before = known.granted.as_ref();
-            if before.is_none_or(|(there, known)| (*there, known) != (parent, name)) {
-                known.granted = Some((parent, name.clone()));
+            let (all, links) = (&mut known.granted, known.attr.links as usize);
+            if all
+                .last()
+                .is_none_or(|last| (last.0, &last.1) != (parent, name))
+            {
+                let is_directory = known.attr.kind == FileKind::Directory;
+                let others = if is_directory {
+                    0
+                } else {
+                    links.clamp(1, LINKS_MAX) - 1
+                };
+                all.retain(|other| (other.0, &other.1) != (parent, name));
+                all.drain(..all.len().saturating_sub(others));
+                all.reserve_exact(1);
+                all.push((parent, name.clone()));
             }
         }
     }
 
     /// Records a name of an inode for which none is known.
     pub(crate) fn learn_place(&self, inode: InodeId, parent: InodeId, name: &Name) {
-        if let Some(known) = self.inodes.lock().peek_mut(&inode) {
-            known.granted.get_or_insert_with(|| (parent, name.clone()));
+        if let Some(known) = self.inodes.lock().peek_mut(&inode)
+            && known.granted.is_empty()
+        {
+            known.granted = vec![(parent, name.clone())];
         }
     }
 
     /// Returns a directory and name of an inode, even if stale.
     pub(crate) fn place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
-        self.inodes.lock().peek(&inode)?.granted.clone()
+        self.inodes.lock().peek(&inode)?.granted.last().cloned()
     }
 
     /// Returns all cached inodes.
@@ -353,7 +369,7 @@ impl Attrs {
             born: (source.deferred == 0).then_some(attr.btime),
             pages: None,
             parent: None,
-            granted: None,
+            granted: Vec::new(),
         };
         self.accesses.learn(attr, None);
         let gone = inodes.push(attr.inode, known);
@@ -529,8 +545,8 @@ impl Attrs {
     }
 
     /// Invalidates the recalled entries; the attributes remain for comparison only. Returns the
-    /// cache holder's name for the inode if its owner may change, now or later without another recall.
-    pub(crate) fn recall(&self, recall: &Recall) -> Option<(InodeId, Name)> {
+    /// cache holder's names for the inode if its owner may change, now or later without another recall.
+    pub(crate) fn recall(&self, recall: &Recall) -> Option<Vec<(InodeId, Name)>> {
         let number = self.lease.recall();
         self.recalls.note(recall.inode, number);
         if recall.whole {
@@ -543,7 +559,7 @@ impl Attrs {
         let known = inodes.peek_mut(&recall.inode)?;
         known.stamp = None;
         known.parent = None;
-        (known.granted).take_if(|_| recall.whole || recall.names.is_empty())
+        (recall.whole || recall.names.is_empty()).then(|| std::mem::take(&mut known.granted))
     }
 
     /// Records a recall of the write lease on a file that is not open yet.

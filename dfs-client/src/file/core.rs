@@ -186,7 +186,8 @@ impl Core {
             places.extend(
                 recalls
                     .iter()
-                    .filter_map(|recall| self.attrs.recall(recall)),
+                    .filter_map(|recall| self.attrs.recall(recall))
+                    .flatten(),
             );
             self.attrs.add_names(&mut recalls);
         }

@@ -171,6 +171,27 @@ mod as_root {
     }
 
     #[test]
+    fn a_new_owner_can_chmod_through_each_hard_link() {
+        let (cluster, [here, there]) = two_mounts();
+        let names = ["file", "link", "other"];
+        fs::write(here.join("file"), "some").expect("written");
+        for name in &names[1..] {
+            fs::hard_link(here.join("file"), here.join(name)).expect("linked");
+        }
+        for name in names {
+            chown(here.join("file"), Some(0), None).expect("taken");
+            for seen in names {
+                assert_eq!(fs::metadata(there.join(seen)).expect("is there").uid(), 0);
+            }
+            chown(here.join("file"), Some(STRANGER), None).expect("given");
+            let closed = Permissions::from_mode(0o700);
+            kernel::as_user(STRANGER, || fs::set_permissions(there.join(name), closed))
+                .expect(name);
+        }
+        cluster.end();
+    }
+
+    #[test]
     fn a_path_through_the_root_meets_its_new_owner_after_an_outage() {
         let (mut cluster, [here, there]) = two_mounts();
         cluster.announce(&[logs::MASTER_DOWN, logs::MINION_DOWN].concat());
