@@ -35,6 +35,11 @@ pub(crate) async fn run(args: &args::Backup, out: &mut dyn Write) -> Result<(), 
     let Some(path) = &args.file else {
         return unschedule(&args.master, out).await;
     };
+    if path == "-" {
+        return Err(Failure::Usage(
+            "a backup cannot go to standard output; name a file, or write ./-",
+        ));
+    }
     let path = std::path::absolute(path).map_err(machine("name the file"))?;
     place::refuse_bare(&path, args.mounted_at.as_deref())?;
     let Some(every) = args.every else {

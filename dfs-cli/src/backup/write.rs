@@ -5,6 +5,7 @@ use crate::{
     admin::{Admin, ask, ask_patiently},
     args,
     failure::{Failure, machine},
+    place,
 };
 use dfs_host::{
     folder,
@@ -50,7 +51,8 @@ pub(super) async fn once(
         let _ = fs::remove_file(&part);
     }
     let last = named?;
-    if admin.revised().revision >= BACKUP_REVISION {
+    // A backup inside dfs may be lost with the masters, so it must not displace the earlier one.
+    if admin.revised().revision >= BACKUP_REVISION && place::refuse_mounted(&file).is_ok() {
         // The file is valid without this. The master then retains the blocks of the earlier backup for longer.
         let _ = ask!(admin, "the backup", confirm_backup(last.at.stream)).await;
     }

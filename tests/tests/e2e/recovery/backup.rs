@@ -49,6 +49,8 @@ fn a_backup_is_written_under_load_and_restored() {
         println!("{}", written.output);
     });
     refused(&shell::run(&line), "already exists");
+    let printed = shell::run(&cluster.dfs("backup -"));
+    assert!(printed.output.contains("standard output") && !printed.status.success());
     let after = folder.join("after");
     fs::write(&after, b"after").expect("is written");
     wait_standbys(&cluster);
