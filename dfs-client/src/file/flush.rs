@@ -63,16 +63,16 @@ impl File {
         let mtime = self.core.master.now();
         let now = self.core.now();
         let mut state = self.state.lock();
+        let is_pending = |at| {
+            state
+                .pages
+                .overwritten(FileRange::of(at, data.len() as u64))
+                .is_some()
+        };
         if state.errors.is_lost()
             || state.is_collected
             || claimed && (!state.may_write() || self.is_late(&state) || state.overhangs())
-            || !claimed
-                && offset.is_some_and(|at| {
-                    state
-                        .pages
-                        .overwritten(FileRange::of(at, data.len() as u64))
-                        .is_some()
-                })
+            || !claimed && offset.is_some_and(is_pending)
         {
             let lost = state.errors.is_lost();
             drop(state);
@@ -105,11 +105,8 @@ impl File {
             data = inside;
         }
         let is_first = state.buffer.is_empty();
-        self.note_write(
-            &mut state,
-            FileRange::of(offset, data.len() as u64),
-            claimed,
-        );
+        let range = FileRange::of(offset, data.len() as u64);
+        self.note_write(&mut state, range, claimed);
         let buffer = &mut state.buffer;
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();

@@ -254,15 +254,7 @@ impl Past {
             }
             let is_shown = |name: &&[u8]| {
                 let name = &name[..name.len() - 1];
-                match XattrClass::of(name) {
-                    XattrClass::Valid => {
-                        (is_whole || name != CAPABILITY)
-                            && (visitor.is_root() || !name.starts_with(TRUSTED))
-                    }
-                    // A restore could set this name on no file system, and would fail.
-                    XattrClass::Empty => false,
-                    XattrClass::Unchecked => is_owner,
-                }
+                is_listed(name, is_whole, visitor.is_root(), is_owner)
             };
             Ok(match name {
                 Some(_) => bytes,
@@ -278,5 +270,17 @@ impl Past {
             .later(asked, reply, work, |reply, bytes: Bytes| {
                 send(reply, &bytes)
             });
+    }
+}
+
+/// Whether a listing of extended attributes shows a name to its caller.
+fn is_listed(name: &[u8], is_whole: bool, is_root: bool, is_owner: bool) -> bool {
+    match XattrClass::of(name) {
+        XattrClass::Valid => {
+            (is_whole || name != CAPABILITY) && (is_root || !name.starts_with(TRUSTED))
+        }
+        // A restore could set this name on no file system, and would fail.
+        XattrClass::Empty => false,
+        XattrClass::Unchecked => is_owner,
     }
 }

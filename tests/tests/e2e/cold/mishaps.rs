@@ -97,7 +97,7 @@ mod waiting {
                 cluster.minion_data(minion).join("keepsake"),
             ))
         });
-        fs::remove_dir_all(cluster.master_data()).unwrap();
+        fs::remove_dir_all(cluster.master_data()).expect("is removed");
         shell::ok(&format!(
             "{:?} restore {backup:?} --data {:?}",
             dfs_tests::process::binary("dfs"),
