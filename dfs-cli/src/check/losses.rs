@@ -115,7 +115,7 @@ impl Losses {
         }
         if let past @ 1.. = self.names(false).len() as u64 {
             lines.push(format!(
-                "snapshots lack the old contents of {}, so an undo of those would fail; --json lists them",
+                "snapshots lack the old contents of {}, so an undo would return them unreadable; --json lists them",
                 count(past, "file")
             ));
         }

@@ -372,7 +372,7 @@ problems! {
         format!("Start the minions that have them with {}, or return their disks. If those are lost, remove the files that `sudo dfs check --quick` lists.", advice::start("minion")),
     ).failure();
     PastUnreadable PAST_UNREADABLE "past_unreadable" { number: u64, path: Option<Vec<u8>>, master: String } => say(
-        format!("No live minion has a copy of {} with old contents: an undo of those would fail.", count(number, "block")),
+        format!("No live minion has a copy of {} with old contents: an undo would return them unreadable.", count(number, "block")),
         match path {
             Some(path) => format!(
                 "If their minion is lost, run `sudo dfs forget --master {} {}` on a master's machine.",

@@ -35,11 +35,20 @@ pub(super) struct Holder {
     pub(super) lacks_disk: bool,
 }
 
+/// The facts whose change outdates an examination.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Basis {
+    pub(super) state: BlockState,
+    /// The replicas and shards on the minions of the cluster.
+    pub(super) holders: Vec<Holder>,
+    /// Whether a minion may have a copy that a recovered master does not know yet.
+    pub(super) lacks_reports: bool,
+}
+
 /// The result of an examination.
 #[derive(Debug)]
 pub(super) struct Finding {
-    /// The block's state and holders. Their change outdates the result.
-    pub(super) basis: (BlockState, Vec<Holder>),
+    pub(super) basis: Basis,
     /// The replicas and shards that are no good copies, whatever the tables say.
     pub(super) flawed: Vec<(BlockId, MinionId)>,
     /// The referenced ranges that no minion delivers, sorted and disjoint.
@@ -52,6 +61,13 @@ pub(super) struct Finding {
     pub(super) retry_at: Option<Duration>,
     /// The bytes that the last salvage was to move, and its time.
     pub(super) salvaged: Mutex<Option<(u32, Duration)>>,
+}
+
+impl Finding {
+    /// Whether a salvage has left nothing that a file could read.
+    pub(super) fn is_spent(&self) -> bool {
+        self.salvaged.lock().is_some_and(|(bytes, _)| bytes == 0)
+    }
 }
 
 /// The leader's doubts and findings. A new leader gets the evidence again from the block reports.

@@ -96,12 +96,10 @@ impl Fragmentation {
 /// Whether a replica may have holes that the tables lack. A punch would hide the evidence, which is its
 /// higher count of punches.
 fn is_in_doubt(repair: &Repair, block: BlockId, row: &BlockRow) -> bool {
-    let is_unheard = |(minion, _): &(MinionId, _)| {
-        let roster = repair.minions.roster.lock();
-        roster.get(*minion).is_some_and(|one| one.report_wanted)
-    };
-    let is_restored = repair.recovered.is_some() && repair.may_be_lost(block);
-    is_restored && row.counting().any(is_unheard) || repair.replicas.findings.lock().concern(block)
+    let unreported = repair.unreported(block);
+    row.counting()
+        .any(|(minion, _)| unreported.contains(minion))
+        || repair.replicas.findings.lock().concern(block)
 }
 
 /// Tries to compact the block. Returns whether that is running or pending.

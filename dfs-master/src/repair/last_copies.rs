@@ -64,7 +64,14 @@ fn depends_on(
             .is_some_and(|has_failed| !(*has_failed && is_doubtful(minion)))
             && !repair.replicas.is_damaged(file, minion)
     };
-    is_held && form.copies(remains) == 0
+    let found = repair
+        .replicas
+        .findings
+        .lock()
+        .results
+        .get(&form.block)
+        .cloned();
+    is_held && form.copies(remains) == 0 && !found.is_some_and(|found| found.is_spent())
 }
 
 /// The data that only these minions have. Unless they `leave`, only the data that they cannot pass on.

@@ -200,6 +200,8 @@ async fn scan_page(repair: &Repair) -> Result<bool, FsError> {
             }
             _ => Use::Present,
         };
+        let spent = examined.iter().filter(|(_, found)| found.is_spent());
+        survey.spent = spent.map(|(block, _)| *block).collect();
         survey.page(&page, copies, there, use_of)
     };
     let mut found = Found::default();

@@ -144,6 +144,21 @@ impl Repair {
             })
     }
 
+    /// The minions that may have got a block in the lost end of the log, and have not reported since.
+    /// A reported replica counts only after its verification, so that minion is still among them.
+    pub(crate) fn unreported(&self, block: BlockId) -> Vec<MinionId> {
+        let is_older = self.recovered.is_some_and(|one| block.epoch() < one.epoch);
+        if !is_older || !self.may_be_lost(block) {
+            return Vec::new();
+        }
+        let roster = self.minions.roster.lock();
+        let jobs = self.jobs.lock();
+        let wanted = roster
+            .iter()
+            .filter(|(minion, member)| member.report_wanted || jobs.orders.copies(*minion, block));
+        wanted.map(|(minion, _)| minion).collect()
+    }
+
     /// Whether a minion is alive, and its copy or shard has no known damage.
     pub(super) fn can_read(&self, file: BlockId, minion: MinionId) -> bool {
         let is_alive = self.minions.roster.lock().is_alive(minion);

@@ -50,6 +50,15 @@ pub enum Use {
 }
 
 impl Tally {
+    /// Counts the replicas and shards of a block for their minions.
+    fn count_files(&mut self, form: &Form) {
+        for (_, minion, health) in form.files() {
+            if health != ReplicaHealth::Lost && form.row.state != BlockState::Collecting {
+                *self.replicas.entry(minion).or_default() += 1;
+            }
+        }
+    }
+
     /// Counts a block. `usual` is the default number of copies, and `minions` the cluster size. A
     /// replica is good if it is not lost and `there` accepts it. A block that no file uses lacks nothing.
     pub fn count(
@@ -63,14 +72,8 @@ impl Tally {
             return;
         }
         self.blocks += 1;
-        for (_, minion, _) in form
-            .files()
-            .filter(|(.., health)| *health != ReplicaHealth::Lost)
-        {
-            *self.replicas.entry(minion).or_default() += 1;
-        }
         let good = form.copies(there);
-        if good >= row.wants.copies(usual, minions).max(1) {
+        if good >= row.wants.copies(usual, minions) {
             return;
         }
         match use_of(*block, good) {
@@ -97,6 +100,8 @@ pub struct Survey {
     pub after: Option<BlockId>,
     /// The last spare stripe scanned.
     pub after_spare: Option<StripeId>,
+    /// The blocks of the next page whose replicas have no readable bytes, so that no drain waits for them.
+    pub(super) spent: BTreeSet<BlockId>,
     /// The position where this round began.
     from: Option<BlockId>,
     /// This round has passed the last block.
@@ -236,6 +241,9 @@ impl Survey {
                 return true;
             }
             self.tally.count(one, copies, &there, &use_of);
+            if !self.spent.contains(&one.block) {
+                self.tally.count_files(one);
+            }
         }
         self.after = page.last().map(|form| form.block);
         let has_ended = page.is_empty() && (self.from.is_none() || self.wrapped);

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     access::{confine, counted},
+    repair::losses,
     service::{MasterService, preloaded},
     trust::capability,
 };
@@ -82,13 +83,7 @@ impl Serve for Guarded<MasterService> {
             confined.translate(&mut reply);
         }
         for layout in capability::layouts_in(&mut reply) {
-            // A reader waits for each listed minion, and a removed one never answers.
-            let roster = guard.leader.minions.roster.lock();
-            for place in &mut layout.blocks {
-                place
-                    .replicas
-                    .retain(|minion| roster.get(*minion).is_some());
-            }
+            losses::set_awaited(&guard.leader.repair, layout);
         }
         if let Some((session, _)) = call {
             capability::sign_reply(&guard.leader.trust, &guard.access, session, &mut reply);

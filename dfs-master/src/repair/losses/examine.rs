@@ -2,7 +2,7 @@
 
 use crate::{
     repair::{
-        findings::{Finding, Holder, Range, overlaps},
+        findings::{Basis, Finding, Holder, Range, overlaps},
         state::Repair,
     },
     standby::keyring_of,
@@ -50,8 +50,8 @@ pub(super) struct Examiner<'a> {
     links: Pool<Revised<MinionClient>>,
 }
 
-/// The state of a block, and its replicas and shards on the minions of the cluster.
-pub(super) fn basis(repair: &Repair, form: &Form) -> (BlockState, Vec<Holder>) {
+/// The present facts about a block.
+pub(super) fn basis(repair: &Repair, form: &Form) -> Basis {
     let holder = |(file, minion, health)| {
         let is_damaged = repair.replicas.is_damaged(file, minion);
         let roster = repair.minions.roster.lock();
@@ -67,7 +67,11 @@ pub(super) fn basis(repair: &Repair, form: &Form) -> (BlockState, Vec<Holder>) {
             lacks_disk,
         })
     };
-    (form.row.state, form.files().filter_map(holder).collect())
+    Basis {
+        state: form.row.state,
+        holders: form.files().filter_map(holder).collect(),
+        lacks_reports: !repair.unreported(form.block).is_empty(),
+    }
 }
 
 impl Examiner<'_> {
@@ -126,10 +130,11 @@ impl Examiner<'_> {
         is_suspected: bool,
     ) -> Result<Finding, FsError> {
         let (repair, block, is_coded) = (self.repair, form.block, form.stripe.is_some());
-        let (state, holders) = basis(repair, form);
+        let basis = basis(repair, form);
+        let holders = &basis.holders;
         let reads =
             is_coded && (is_suspected || form.copies(|file, of| repair.can_read(file, of)) == 0);
-        let (replies, mut lost) = self.ask_all(form, &holders, parts, reads).await;
+        let (replies, mut lost) = self.ask_all(form, holders, parts, reads).await;
         // The tables are right about a minion that cannot say otherwise.
         let is_unknown = |minion| replies.get(&minion) == Some(&Reply::Unknown);
         if form.copies(|file, of| repair.can_read(file, of) && is_unknown(of)) > 0 {
@@ -149,7 +154,7 @@ impl Examiner<'_> {
             let may_return = one.lacks_disk && replies.get(&one.minion) != Some(&Reply::Part);
             one.incarnation.is_none() || may_return || is_unknown(one.minion)
         };
-        let is_awaited = holders.iter().any(is_silent);
+        let is_awaited = basis.lacks_reports || holders.iter().any(is_silent);
         // A repair can copy a block whose replicas are damaged in different places, or merely short.
         let has_holes = |one: &Holder| one.health == ReplicaHealth::Whole && !one.is_damaged;
         let counting = Vec::from_iter(
@@ -163,7 +168,7 @@ impl Examiner<'_> {
         let has_failed = replies.values().any(|reply| *reply == Reply::Unknown);
         Ok(Finding {
             flawed: flawed.map(|one| (one.file, one.minion)).collect(),
-            basis: (state, holders),
+            basis,
             lost,
             is_awaited,
             is_spoiled,

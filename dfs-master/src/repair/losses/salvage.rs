@@ -68,12 +68,11 @@ async fn salvage(repair: &Repair, form: &Form, found: Arc<Finding>) -> Result<()
     let has_writer = form.row.state == BlockState::Open
         && !repair.replicas.unsettled.lock().waiting.contains(&block);
     let last = *found.salvaged.lock();
-    let is_done = last.is_some_and(|(bytes, _)| bytes == 0);
-    if is_done || has_writer || !repair.jobs.lock().may_compact(block, repair.now()) {
+    if found.is_spent() || has_writer || !repair.jobs.lock().may_compact(block, repair.now()) {
         return Ok(());
     }
     let (mut minions, own) = (
-        Vec::from_iter(found.basis.1.iter().map(|one| one.minion)),
+        Vec::from_iter(found.basis.holders.iter().map(|one| one.minion)),
         Arc::clone(&found),
     );
     let ranges = repair.scan(move |reader| Ok(readable(&reader.view_tables(), block, &own.lost)?));

@@ -1,8 +1,8 @@
 //! Tests that `dfs check` names exactly the lost files of a secured cluster, which is healthy after their removal.
 
 use super::{
-    super::{kill, one_master},
-    HEALTHY, printed,
+    super::{kill, one_master, start},
+    HEALTHY, WRITE, await_kind, obey, printed,
 };
 use dfs_host::report::kind;
 use dfs_tests::cluster::{Machine, Machines};
@@ -73,6 +73,34 @@ mod waiting_as_root {
         a.fails("cat mnt/dfs/5 > part", "Input/output error");
         names_the_lost(&a, &printed(&a, kind::BLOCKS_UNREADABLE, "check"));
         remove_the_lost(&a);
+        a.ok("timeout 90 dfs minion drain c --wait");
+        kill(&c, "minion");
+        a.until("dfs minion remove c");
         b.ok(neighbours);
+    }
+
+    #[test]
+    fn a_restored_master_gives_up_no_file_while_a_minion_has_not_reported() {
+        let (_machines, [a, b, c, d]) = Machines::named(["a", "b", "c", "d"]);
+        one_master(&[&a, &b, &c, &d]);
+        a.ok("dfs policy set mnt/dfs --copies 1; echo /numbers > lost");
+        b.ok(&format!("{WRITE}; dfs umount mnt/dfs"));
+        a.until("dfs locate mnt/dfs/numbers | grep -F '(b)' && dfs check --quick");
+        a.ok("dfs minion drain a --wait; dfs backup saved; dfs minion drain b --wait");
+        let places = a.ok("dfs locate mnt/dfs/numbers; dfs umount mnt/dfs");
+        let holder = if places.contains("(c)") { &c } else { &d };
+        b.until("test -z \"$(ls var/lib/dfs/minion/blocks)\"");
+        kill(holder, "minion");
+        kill(&a, "master");
+        a.ok("rm -r var/lib/dfs/master; dfs restore saved --data $PWD/var/lib/dfs/master --discard-newer");
+        start(&a, "master");
+        obey(&a, kind::IDENTITIES_UNCONFIRMED, "confirm");
+        await_kind(&a, kind::MINION_DEAD, true);
+        names_the_lost(&a, &printed(&a, kind::BLOCKS_UNREADABLE, "check"));
+        a.ok(
+            "grep '^1 file cannot be read until' said; timeout 2 dfs cat /numbers || test $? = 124",
+        );
+        start(holder, "minion");
+        a.ok("dfs cat /numbers | cmp - <(seq 100000)");
     }
 }
