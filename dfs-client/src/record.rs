@@ -162,7 +162,7 @@ impl Topic for Written<'_> {
     const LETTER: u8 = b'w';
 }
 
-/// The content from which the kernel has read a file's pages. Only a handover writes it.
+/// The content from which the kernel has read a file's pages. It omits uncommitted writes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PageOrigins {
     /// The file of all pages. It has no `mtime` if some are older.

@@ -1,6 +1,6 @@
 //! Records the writes of an open file in the journal, and rebuilds the file in a later process.
 
-use super::state::{File, Mapping, State};
+use super::state::{self, File, Mapping, State};
 use crate::outbox::Base;
 use crate::{
     error::Error,
@@ -8,7 +8,6 @@ use crate::{
     link::Session,
     record::{Fact, PageOrigins, Record, Written},
 };
-use dfs_host::journal::Recorded;
 use dfs_proto::{
     attr::Attr,
     view::{Content, Layout, View},
@@ -17,6 +16,9 @@ use std::sync::{Arc, atomic::Ordering};
 
 /// Larger writes are recorded only on request. They come from copies, which check their close.
 const RECORDED_BYTES_MAX: usize = (128 << 10) - 1;
+
+/// The largest layout that is recorded again at each version.
+const FOLLOWED_EXTENTS_MAX: usize = 2048;
 
 impl File {
     /// Records the bytes of all later writes.
@@ -65,13 +67,41 @@ impl File {
         });
     }
 
-    /// Records the origins of the kernel's pages for a handover. Other clients may commit during it.
-    pub(crate) fn record_origins(&self) -> Option<Recorded> {
-        let (state, journal) = (self.state.lock(), &self.core.master.journal);
-        if !state.has_mapped_pages() || state.has_write_lease() || journal.is_crowded() {
-            return None;
+    /// Records the origins of the kernel's pages for a handover. That ends the write lease, so other
+    /// clients may commit during it.
+    pub(crate) fn record_origins(&self) {
+        let (state, journal) = (&mut *self.state.lock(), &self.core.master.journal);
+        if state.has_mapped_pages() && !journal.is_crowded() {
+            state.origins.recorded = Some(journal.write(&state.origins.record(&state.committed)));
         }
-        Some(journal.write(&state.origins.record(&state.committed)))
+    }
+
+    /// Records the origins for a crash, while one small layout has them all. Without the write lease, other
+    /// clients may commit before the successor has a view.
+    pub(super) fn follow_origins(&self, state: &mut State) {
+        let master = &self.core.master;
+        if master.stopped.is_cancelled() {
+            // The record of a handover must stay.
+            return;
+        }
+        let count = match &state.committed.content {
+            state::Content::Inline(_) => 0,
+            state::Content::Extents(extents) => extents.count(),
+        };
+        let is_wanted = state.records_writes
+            && count <= FOLLOWED_EXTENTS_MAX
+            && !state.committed.content.is_unknown()
+            && !state.origins.has_outdated()
+            && !state.has_write_lease()
+            && !self.is_late(state);
+        let layout = is_wanted.then_some((state.committed.attr.data_version, count));
+        if std::mem::replace(&mut state.origins.recorded_layout, layout) != layout {
+            state.origins.recorded = None;
+            if is_wanted && !master.journal.is_crowded() {
+                let record = state.origins.record(&state.committed);
+                state.origins.recorded = Some(master.journal.write(&record));
+            }
+        }
     }
 
     /// Takes the state on which the dirty pages in the kernel build.

@@ -7,7 +7,7 @@
 
 use super::{
     load::{fetch_all, plan_of},
-    state::{ALL, Buffered, Content, File, Origin, Stage, State},
+    state::{ALL, Buffered, Content, File, Origin, Stage, State, unwritten},
 };
 use crate::{
     error::Error,
@@ -393,17 +393,22 @@ impl State {
     }
 }
 
-/// Plans `range` of a file with uncommitted `writes`, if its extents are cached. Zeros follow the end.
+/// Plans `range` of a file with uncommitted `writes`, if the extents between those are cached. Zeros follow the end.
 fn spans(
     (content, size): (&Content, u64),
     writes: &[(u64, Bytes)],
     range: FileRange,
 ) -> Option<Vec<Span>> {
-    let inside = range.overlap(FileRange::of(0, size));
-    let mut plan = plan_of(content, inside, false)
-        .ok()
-        .filter(|_| content.covers(range))?;
-    plan.push(range.overlap(FileRange::of(size, u64::MAX)), Source::Zeros);
+    let (mut plan, mut start) = (Plan::default(), range.start);
+    for gap in unwritten(range, writes) {
+        plan.push(FileRange::of(start, gap.start - start), Source::Zeros);
+        let inside = plan_of(content, gap.overlap(FileRange::of(0, size)), false);
+        plan.spans
+            .extend(inside.ok().filter(|_| content.covers(gap))?.spans);
+        plan.push(gap.overlap(FileRange::of(size, u64::MAX)), Source::Zeros);
+        start = gap.end;
+    }
+    plan.push(FileRange { start, ..range }, Source::Zeros);
     for (at, bytes) in writes {
         if !FileRange::of(*at, bytes.len() as u64)
             .overlap(range)

@@ -97,7 +97,7 @@ impl Handover {
         master.record(&session, |record| {
             (record.is_handed_over, record.cached_until) = (true, *core.stale_until.lock());
         });
-        let _origins = Vec::from_iter(table.all().iter().map(|file| file.record_origins()));
+        table.all().iter().for_each(|file| file.record_origins());
         master.journal.freeze();
         // A write lease without a process would get the session fenced.
         let _ = timeout(

@@ -2,7 +2,12 @@
 
 use super::content::Content;
 use crate::cache::Extents;
-use dfs_proto::{attr::Attr, extent::FileRange, time::Timestamp, view::View};
+use dfs_proto::{
+    attr::Attr,
+    extent::FileRange,
+    time::Timestamp,
+    view::{self, View},
+};
 use std::time::Duration;
 
 /// Writes that were buffered at one time may arrive in several commits, which then leave equal times.
@@ -83,19 +88,28 @@ impl Committed {
         }
     }
 
-    /// Applies the master's view. Returns whether it replaced the content.
-    pub(crate) fn learn(&mut self, view: View, index: u64, renews: bool) -> bool {
+    /// Applies the master's view. Returns whether the content was stale. If it proves unchanged and the caller
+    /// `retains` it, the extents outside the view stay, because mapped pages may come from them.
+    pub(crate) fn learn(&mut self, view: View, index: u64, renews: bool, retains: bool) -> bool {
         if self.is_older(&view.attr, index) {
             return false;
         }
-        if view.attr.data_version != self.attr.data_version || self.stale {
+        let is_partial = matches!(&view.content, view::Content::Extents(layout)
+            if (layout.from, layout.until) != (0, u64::MAX));
+        // A restored master may have reused the data version.
+        let stays = retains
+            && is_partial
+            && !self.content.is_in_log()
+            && view.attr.mtime == self.attr.mtime;
+        if view.attr.data_version != self.attr.data_version || self.stale && !stays {
             *self = Committed::new(view, index);
             return true;
         }
-        self.content.learn(view.content, &view.attr, renews);
+        self.content
+            .learn(view.content, &view.attr, renews || self.stale);
         self.attr = view.attr;
         self.index = index;
-        false
+        std::mem::take(&mut self.stale)
     }
 
     /// Invalidates the content, so that the next read refreshes it.
@@ -117,10 +131,34 @@ impl Committed {
         self.stale = true;
     }
 
-    /// Invalidates the cached layout.
+    /// Makes the next read refresh the layout. Until then it remains as the origin of mapped pages.
     pub(crate) fn invalidate_layout(&mut self) {
-        if let Content::Extents(_) = self.content {
-            self.doubt();
-        }
+        self.stale |= !self.content.is_in_log();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::attr;
+    use dfs_proto::view::Layout;
+
+    #[test]
+    fn the_layout_under_mapped_pages_outlasts_a_failed_read_and_a_partial_view() {
+        let view = |version, from| View {
+            attr: attr(version, 300),
+            content: view::Content::Extents(Layout {
+                from,
+                until: from + 100,
+                ..Layout::default()
+            }),
+        };
+        let (mut committed, page) = (Committed::new(view(1, 0), 1), FileRange::of(0, 100));
+        committed.invalidate_layout();
+        assert!(committed.stale && committed.content.covers(page));
+        assert!(committed.learn(view(1, 200), 2, false, true));
+        assert!(!committed.stale && committed.content.covers(page));
+        committed.learn(view(2, 200), 3, false, true);
+        assert!(!committed.content.covers(page));
     }
 }

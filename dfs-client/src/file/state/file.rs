@@ -7,7 +7,7 @@ use super::{
     durability::Durability,
     errors::Errors,
     mapping::{Buffered, Mapping},
-    origins::{ALL, Former, Origins},
+    origins::Origins,
     pages::KernelPages,
     write_lease::WriteLease,
 };
@@ -20,7 +20,7 @@ use crate::{
         locks::Locks,
     },
     link::{Session, Source, Wait},
-    record::{FileId, FileJournal, PageOrigins},
+    record::{FileId, FileJournal},
     write::{Account, Share},
 };
 use bytes::Bytes;
@@ -342,6 +342,7 @@ impl File {
             true => self.core.master.journal.write(&state.recorded_base()),
             false => Recorded::default(),
         };
+        self.follow_origins(state);
         if (state.origins.has_outdated() || state.lacks_layout()) && state.buffer.start_aging() {
             self.core.note_dirty(self.inode);
         }
@@ -502,43 +503,6 @@ impl State {
         base
     }
 
-    /// Whether a mapping may have dirty pages in the kernel now.
-    pub(in crate::file) fn has_mapped_pages(&self) -> bool {
-        self.origins.has_pages && self.mapping != Mapping::Impossible
-    }
-
-    /// Whether another client could replace extents that pages came from and that are not cached.
-    pub(in crate::file) fn lacks_layout(&self) -> bool {
-        self.origins.lacks_layout
-            && self.has_mapped_pages()
-            && !self.has_write_lease()
-            && !self.committed.content.covers(ALL)
-    }
-
-    /// Retains the present view as the origin of all pages, before it changes without the kernel.
-    pub(in crate::file) fn outdate_pages(&mut self) {
-        if self.has_mapped_pages() || self.buffer.has_pages() {
-            let former = self.origins.retain(&self.committed, self.buffer.copy().0);
-            self.buffer.outdate(&former);
-            self.origins.outdate(former);
-        }
-        self.origins.era += 1;
-    }
-
-    /// Takes the predecessor's origins. Without its record, they are unknown.
-    pub(in crate::file) fn inherit_origins(
-        &mut self,
-        record: Option<&PageOrigins>,
-        is_outdated: bool,
-    ) {
-        let former = Former::of(record);
-        match is_outdated || !former.writes.is_empty() {
-            true => self.origins.outdate(Arc::new(former)),
-            false => self.committed.content = former.content,
-        }
-        self.origins.era += 1;
-    }
-
     /// Applies the master's view. Returns whether it replaced the content.
     pub(in crate::file) fn learn(&mut self, view: View, index: u64, core: &Core) -> bool {
         if self
@@ -550,7 +514,8 @@ impl State {
         }
         self.origins.confirmed_at = core.now();
         // An origin must stay readable, so its replicas and its capability must be recent.
-        let is_replaced = self.committed.learn(view, index, self.buffer.has_pages());
+        let (renews, retains) = (self.buffer.has_pages(), self.has_mapped_pages());
+        let is_replaced = self.committed.learn(view, index, renews, retains);
         self.origins.lacks_layout |=
             is_replaced && self.origins.has_pages && !self.origins.has_outdated();
         is_replaced

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{cache::Extents, record::PageOrigins};
 use bytes::Bytes;
+use dfs_host::journal::Recorded;
 use dfs_proto::{extent::FileRange, session::late::Stamp};
 use std::{sync::Arc, time::Duration};
 
@@ -57,6 +58,18 @@ impl Former {
     }
 }
 
+/// Returns the parts of `range` that none of the `writes` replaces. Only those need a layout.
+pub(crate) fn unwritten(range: FileRange, writes: &[(u64, Bytes)]) -> Vec<FileRange> {
+    let mut written = RangeMap::default();
+    for (at, bytes) in writes {
+        let part = FileRange::of(*at, bytes.len() as u64).overlap(range);
+        if !part.is_empty() {
+            written.insert(part, ());
+        }
+    }
+    gaps(range, written.iter().map(|(part, ())| part))
+}
+
 /// The origin of an outdated page: an earlier view, with the first so many of its writes.
 #[derive(Debug, Clone)]
 pub(crate) struct Origin {
@@ -81,6 +94,9 @@ pub(crate) struct Origins {
     pub(crate) lacks_layout: bool,
     /// A task is invalidating the outdated pages.
     pub(crate) is_dropping: bool,
+    /// The journal's copy for a successor, and the data version and number of extents that it has.
+    pub(crate) recorded: Option<Recorded>,
+    pub(crate) recorded_layout: Option<(u64, usize)>,
 }
 
 impl Origins {

@@ -1,7 +1,7 @@
 //! Tests that the write-back of a mapped page changes only the bytes that its program has changed.
 
 use super::{create, open, read, tapped::Tapped, whole, write};
-use dfs_client::{CacheHolder, Dfs, Error, OpenFile, Settings};
+use dfs_client::{CacheHolder, Dfs, Error, Journal, OpenFile, Settings, Successor};
 use dfs_proto::{
     attr::SetAttr,
     change::Change,
@@ -12,6 +12,7 @@ use dfs_proto::{
     service::{MasterRequest, MinionRequest, MinionResponse},
     session::Recall,
     view::EXTENTS_PER_ANSWER_MAX,
+    wire::Keyring,
 };
 use dfs_tests::wait::eventually;
 use futures::{
@@ -21,6 +22,7 @@ use futures::{
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::DropGuard;
 
 const PAGE: usize = 4096;
 const SECOND: Duration = Duration::from_secs(1);
@@ -33,6 +35,8 @@ type Pages = BTreeMap<usize, (Vec<u8>, bool)>;
 struct Kernel {
     file: Arc<Mutex<Option<Arc<OpenFile>>>>,
     pages: Arc<tokio::sync::Mutex<Pages>>,
+    /// Invalidations wait for this lock.
+    stall: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Kernel {
@@ -59,7 +63,10 @@ impl CacheHolder for Kernel {
 
     fn forget_bytes(&self, _: InodeId, _: FileRange) -> BoxFuture<'static, bool> {
         let kernel = self.clone();
-        async move { kernel.write_back(true).map(|()| true).await }.boxed()
+        Box::pin(async move {
+            drop(kernel.stall.lock().await);
+            kernel.write_back(true).map(|()| true).await
+        })
     }
 
     fn forget_all(&self, _: Vec<InodeId>, _: Vec<(InodeId, Vec<Name>)>) -> BoxFuture<'static, ()> {
@@ -77,7 +84,8 @@ impl CacheHolder for Kernel {
 
 /// A program with a mapping, on a client of its own.
 struct Program {
-    _dfs: Dfs,
+    dfs: Option<Dfs>,
+    journal: Journal,
     kernel: Kernel,
     file: Arc<OpenFile>,
 }
@@ -92,16 +100,47 @@ impl Program {
         };
         let kernel = Kernel::default();
         let clock = cluster.cluster.clock.clone();
-        let dfs = Dfs::connect_for(settings, clock, Arc::new(kernel.clone()));
+        let (journal, holder) = (Journal::create().unwrap(), Arc::new(kernel.clone()));
+        let dfs =
+            Dfs::connect_with_journal(settings, clock, holder, Keyring::default(), journal.clone());
         let dfs = dfs.await.unwrap();
         let file = open(&dfs, inode).await;
         file.record_writes();
+        file.record(0);
         *kernel.file.lock() = Some(file.clone());
         Program {
-            _dfs: dfs,
+            dfs: Some(dfs),
+            journal,
             kernel,
             file,
         }
+    }
+
+    async fn hand_over(&self) {
+        let handover = self.dfs.as_ref().unwrap().prepare_handover().await;
+        handover.sync().await.unwrap();
+        handover.finish().await.unwrap();
+    }
+
+    /// Continues with the same kernel in a new client. That invalidates no page until the guard is dropped.
+    async fn succeed(&mut self, cluster: &Tapped) -> DropGuard {
+        let file = self.journal.file().unwrap().try_clone().unwrap();
+        self.journal = Journal::open(file).unwrap();
+        let successor = Successor::new(
+            cluster.settings(),
+            cluster.cluster.clock.clone(),
+            Arc::new(self.kernel.clone()),
+            Keyring::default(),
+            self.journal.clone(),
+        );
+        let mut resumed = successor.unwrap().resume(None).await.unwrap();
+        assert!(!resumed.has_new_session);
+        (self.dfs, self.file) = (Some(resumed.dfs), resumed.handles.remove(0).0);
+        self.file.record_writes();
+        self.file.record(0);
+        self.journal.commit();
+        *self.kernel.file.lock() = Some(self.file.clone());
+        resumed.detached
     }
 
     async fn store(&self, at: usize, byte: u8) {
@@ -204,6 +243,57 @@ async fn clients_that_store_to_one_page_lose_no_byte() {
             assert!(whole(&dfs, inode).await == wanted, "{name}, {event}");
         }
     }
+}
+
+#[tokio::test]
+async fn stores_survive_a_succession_beside_other_writers() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let mut failed = Vec::new();
+    for name in ["reload", "write-lease", "crash"] {
+        let (inode, mut wanted) = make(&dfs, name, 2 * PAGE, &[(0, 2 * PAGE)]).await;
+        let [mut ours, other] = start(&cluster, inode).await;
+        let mut store = async |program: &Program, byte: u8| {
+            wanted[usize::from(byte)] = byte;
+            program.store(usize::from(byte), byte).await;
+        };
+        if name == "write-lease" {
+            write(&ours.file, 0, &[7]).await;
+        }
+        store(&ours, 1).await;
+        if name == "crash" {
+            ours.journal.freeze();
+            ours.dfs = None;
+        } else {
+            ours.hand_over().await;
+        }
+        store(&other, 2).await;
+        // While a write waits for the recalls of two clients, their commits wait for nobody.
+        let stall = other.kernel.stall.lock().await;
+        let third = open(&dfs, inode).await;
+        let written = tokio::spawn(async move { write(&third, PAGE as u64, &[7]).await });
+        pass(SECOND / 10).await;
+        other.msync().await.unwrap();
+        let detached = ours.succeed(&cluster).await;
+        store(&other, 3).await;
+        other.msync().await.unwrap();
+        // The second store builds on a page that the successor has written back, but never read.
+        for byte in [4, 5] {
+            store(&ours, byte).await;
+            failed.extend(
+                ours.msync()
+                    .await
+                    .err()
+                    .map(|error| format!("{name}: {error}")),
+            );
+        }
+        drop((detached, stall));
+        written.await.unwrap();
+        if whole(&dfs, inode).await != wanted {
+            failed.push(format!("{name}: wrong bytes"));
+        }
+    }
+    assert_eq!(failed, [""; 0]);
 }
 
 #[tokio::test]
