@@ -97,7 +97,7 @@ impl File {
 
     fn end_recall(&self, changes: bool, lease: Option<u64>, are_dropped: bool) {
         let mut state = self.state.lock();
-        if are_dropped && state.pages.is_invalidating() {
+        if are_dropped && state.pages.drops_all() {
             state.origins.clear();
         }
         state.lease.end_recall(lease);

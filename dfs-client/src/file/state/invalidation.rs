@@ -38,6 +38,8 @@ pub(super) struct Invalidation {
     pub(super) yields: bool,
     /// That has lasted so long that the session must not delay other ones any further.
     pub(super) is_stuck: bool,
+    /// The page of a pending write was omitted. It may merely have been slow, as during its write-back.
+    pub(super) has_skipped: bool,
 }
 
 impl Invalidation {
@@ -54,6 +56,7 @@ impl Invalidation {
             repeats: 0,
             yields: false,
             is_stuck: false,
+            has_skipped: false,
         }
     }
 
@@ -129,6 +132,7 @@ impl Invalidation {
             return false;
         }
         self.now = None;
+        self.has_skipped |= alone;
         if !alone {
             self.next.extend(cut(now, held));
         }

@@ -122,6 +122,13 @@ impl KernelPages {
         self.invalidation.is_some()
     }
 
+    /// Whether an invalidation runs that has omitted no page with data.
+    pub(crate) fn drops_all(&self) -> bool {
+        self.invalidation
+            .as_ref()
+            .is_some_and(|all| !all.has_skipped)
+    }
+
     /// Returns the next range to invalidate, if any.
     pub(crate) fn next_range(&mut self, now: Duration) -> Option<FileRange> {
         let slow = self.slow_reads(now);

@@ -37,6 +37,8 @@ struct Kernel {
     pages: Arc<tokio::sync::Mutex<Pages>>,
     /// Invalidations wait for this lock.
     stall: Arc<tokio::sync::Mutex<()>>,
+    /// Whether the first page is locked for a slow write-back. No other page is cached then.
+    is_laundering: Arc<Mutex<bool>>,
 }
 
 impl Kernel {
@@ -61,9 +63,12 @@ impl CacheHolder for Kernel {
         async {}.boxed()
     }
 
-    fn forget_bytes(&self, _: InodeId, _: FileRange) -> BoxFuture<'static, bool> {
+    fn forget_bytes(&self, _: InodeId, range: FileRange) -> BoxFuture<'static, bool> {
         let kernel = self.clone();
         Box::pin(async move {
+            if *kernel.is_laundering.lock() {
+                return range.start >= PAGE as u64;
+            }
             drop(kernel.stall.lock().await);
             kernel.write_back(true).map(|()| true).await
         })
@@ -311,6 +316,26 @@ async fn a_page_that_was_read_during_a_write_does_not_erase_it() {
     drop(pending);
     program.msync().await.unwrap();
     (wanted[0], wanted[100], wanted[101], wanted[200]) = (1, 2, 2, 1);
+    assert!(whole(&dfs, inode).await == wanted);
+}
+
+/// A recall omits a locked page of a pending write, which it takes for empty.
+#[tokio::test]
+async fn a_page_that_a_recall_has_omitted_erases_no_later_byte() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let (inode, mut wanted) = make(&dfs, "file", 2 * PAGE, &[(0, 2 * PAGE)]).await;
+    let [slow, other] = start(&cluster, inode).await;
+    slow.store(0, 1).await;
+    let pending = slow.file.waits(100, 1);
+    *slow.kernel.is_laundering.lock() = true;
+    other.store(200, 3).await;
+    other.msync().await.unwrap();
+    slow.file.read(0, 1).await.unwrap();
+    *slow.kernel.is_laundering.lock() = false;
+    drop(pending);
+    slow.msync().await.unwrap();
+    (wanted[0], wanted[200]) = (1, 3);
     assert!(whole(&dfs, inode).await == wanted);
 }
 
