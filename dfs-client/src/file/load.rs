@@ -220,7 +220,12 @@ impl File {
                 }
             };
             let began = Instant::now();
-            let (block, unread) = match fetch_all(&self.core.fetcher, &plan, sequential).await {
+            let again = failed.as_ref().is_some_and(|(_, before)| before.for_good);
+            let fetched = match again {
+                true => Box::pin(fetch_exactly(&self.core.fetcher, &plan)).await,
+                false => fetch_all(&self.core.fetcher, &plan, sequential).await,
+            };
+            let (block, unread) = match fetched {
                 // Programs that know of newer writes may be waiting for the same pages by now.
                 Ok(_) if how == Use::Kept && began.elapsed() > unleased && !self.is_current() => {
                     unleased *= 4;
@@ -230,7 +235,6 @@ impl File {
                 Err(failure) => failure,
             };
             // Retry with a fresh layout, because blocks move and capabilities expire.
-            let again = failed.as_ref().is_some_and(|(_, before)| before.for_good);
             if (unread.for_good && again) || Instant::now() + wait >= until {
                 let why = unread.why;
                 return Err(Error::NoReplica { block, why });
@@ -339,6 +343,24 @@ pub(super) async fn fetch_all(
         fetcher.gather(&Vec::from_iter(units), false);
     }
     try_join_all(spans.map(|span| fetch(fetcher, span, sequential))).await
+}
+
+/// Like [`fetch_all`], after a fetch that may have failed at lost bytes beside the wanted ones.
+pub(super) async fn fetch_exactly(
+    fetcher: &Arc<Fetcher>,
+    plan: &Plan,
+) -> Result<Vec<Bytes>, (BlockId, Unread)> {
+    let mut parts = Vec::new();
+    for span in &plan.spans {
+        parts.push(match &span.source {
+            Source::Stored { place, offset, .. } => {
+                let got = fetcher.get_exactly(place, stored(*offset, span)).await;
+                got.map_err(|unread| (place.block, unread))?
+            }
+            Source::Zeros | Source::Bytes(_) => fetch(fetcher, span, false).await?,
+        });
+    }
+    Ok(parts)
 }
 
 async fn fetch(

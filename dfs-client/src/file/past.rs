@@ -2,7 +2,7 @@
 
 use super::{
     core::Core,
-    load::{Unplanned, fetch_all, plan_of, unit_of},
+    load::{Unplanned, fetch_all, fetch_exactly, plan_of, unit_of},
     seek::Seek,
     state::Content,
 };
@@ -118,11 +118,15 @@ impl PastFile {
         let until = Instant::now() + self.core.settings.operation_timeout;
         let (mut wait, mut was_final) = (Duration::from_millis(10), false);
         loop {
-            let (block, unread) =
-                match fetch_all(fetcher, &self.plan(range).await?, sequential).await {
-                    Ok(parts) => return Ok(gather(parts)),
-                    Err(failure) => failure,
-                };
+            let plan = self.plan(range).await?;
+            let fetched = match was_final {
+                true => Box::pin(fetch_exactly(fetcher, &plan)).await,
+                false => fetch_all(fetcher, &plan, sequential).await,
+            };
+            let (block, unread) = match fetched {
+                Ok(parts) => return Ok(gather(parts)),
+                Err(failure) => failure,
+            };
             if unread.for_good && was_final || Instant::now() + wait >= until {
                 return Err(Error::NoReplica {
                     block,

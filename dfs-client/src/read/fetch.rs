@@ -149,15 +149,18 @@ impl Fetcher {
         if let Some(bytes) = self.cached(unit.place.block, start, end) {
             return Ok(bytes);
         }
-        match self.flight(unit, (start, end), false).await {
-            Ok(run) => Ok(run.slice(start, end)),
-            // The fetch may have failed at lost bytes beside the wanted ones.
-            Err(unread) if unread.for_good => {
-                let run = Box::pin(self.fetch_all(&unit.place, start, end)).await?;
-                Ok(run.slice(start, end))
-            }
-            Err(unread) => Err(unread),
-        }
+        let run = self.flight(unit, (start, end), false).await?;
+        Ok(run.slice(start, end))
+    }
+
+    /// Like [`Fetcher::get`], with a fetch of its own that has no other bytes.
+    pub(crate) async fn get_exactly(
+        &self,
+        place: &BlockPlace,
+        (start, end): (u32, u32),
+    ) -> Result<Bytes, Unread> {
+        let run = self.fetch_all(place, start, end).await?;
+        Ok(run.slice(start, end))
     }
 
     /// Prefetches the units that are not cached, in flight, or over the read-ahead limit. Neighbours in

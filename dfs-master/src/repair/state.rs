@@ -144,11 +144,15 @@ impl Repair {
             })
     }
 
-    /// The minions that may have got a block in the lost end of the log, and have not reported since.
+    /// Whether a block may have gone to other minions in the part of the log that a recent recovery lost.
+    pub(super) fn may_have_moved(&self, block: BlockId) -> bool {
+        self.recovered.is_some_and(|one| block.epoch() < one.epoch) && self.may_be_lost(block)
+    }
+
+    /// The minions that may have got such a block, and have not reported since.
     /// A reported replica counts only after its verification, so that minion is still among them.
-    pub(crate) fn unreported(&self, block: BlockId) -> Vec<MinionId> {
-        let is_older = self.recovered.is_some_and(|one| block.epoch() < one.epoch);
-        if !is_older || !self.may_be_lost(block) {
+    pub(super) fn unreported(&self, block: BlockId) -> Vec<MinionId> {
+        if !self.may_have_moved(block) {
             return Vec::new();
         }
         let roster = self.minions.roster.lock();

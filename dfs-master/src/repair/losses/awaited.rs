@@ -2,26 +2,36 @@
 
 use crate::repair::state::Repair;
 use dfs_meta::reader::BlockRow;
-use dfs_proto::view::Layout;
+use dfs_proto::{id::BlockId, view::Layout};
 
 /// Omits the removed minions, which never answer. After a recovery, adds those that may have got a block.
 pub(crate) fn set_awaited(repair: &Repair, layout: &mut Layout) {
     for place in &mut layout.blocks {
-        let mut unreported = repair.unreported(place.block);
-        // A live minion would refuse most of these reads, so it is only the last resort.
-        let has_no_copy = |row: BlockRow| row.counting().count() == 0;
-        let is_last_resort = !unreported.is_empty()
-            && repair
-                .reader
-                .block(place.block)
-                .is_ok_and(|row| row.is_some_and(has_no_copy));
+        let unreported = repair.unreported(place.block);
+        // The live minions would refuse most reads, so they are only the last resort.
+        let asks_all = repair.may_have_moved(place.block) && lacks_copy(repair, place.block);
         let roster = repair.minions.roster.lock();
         place
             .replicas
             .retain(|minion| roster.get(*minion).is_some());
-        unreported.retain(|minion| {
-            (is_last_resort || !roster.is_alive(*minion)) && !place.replicas.contains(minion)
-        });
-        place.replicas.extend(unreported);
+        for (minion, _) in roster.iter().filter(|_| asks_all || !unreported.is_empty()) {
+            let may_have = match roster.is_alive(minion) {
+                true => asks_all,
+                false => unreported.contains(&minion),
+            };
+            if may_have && !place.replicas.contains(&minion) {
+                place.replicas.push(minion);
+            }
+        }
     }
+}
+
+fn lacks_copy(repair: &Repair, block: BlockId) -> bool {
+    let has_none = |row: BlockRow| row.stripe().is_none() && row.counting().count() == 0;
+    let is_doubted = repair.replicas.findings.lock().concern(block);
+    is_doubted
+        || repair
+            .reader
+            .block(block)
+            .is_ok_and(|row| row.is_some_and(has_none))
 }

@@ -187,10 +187,19 @@ impl Examiner<'_> {
     ) -> (BTreeMap<MinionId, Reply>, Vec<Range>) {
         let mut live = Vec::from_iter(holders.iter().filter(|one| one.incarnation.is_some()));
         live.sort_by_key(|one| one.is_damaged);
-        let (mut replies, mut lost) = (BTreeMap::new(), split(&parts, GRAINS[0]));
+        let (mut replies, mut lost) =
+            (BTreeMap::<MinionId, Reply>::new(), split(&parts, GRAINS[0]));
         let all = lost.clone();
+        // A minion without a replica reads the stripe, so one such answer stands for all shards.
+        let reads_stripe = |minion: MinionId| form.row.replicas.iter().all(|(of, _)| *of != minion);
         for one in &live {
-            // An undamaged replica answers without reading. Any holder of a shard reads the whole stripe.
+            let has_read = |(minion, reply): (&MinionId, &Reply)| {
+                reads_stripe(*minion) && *reply == Reply::Part
+            };
+            if reads_stripe(one.minion) && replies.iter().any(has_read) {
+                continue;
+            }
+            // An undamaged replica answers without reading.
             let is_cheap = !one.is_damaged && form.stripe.is_none();
             let asked = if is_cheap { &all } else { &lost };
             if !asked.is_empty() && !replies.contains_key(&one.minion) {
