@@ -149,9 +149,10 @@ fn doubt(repair: &Repair, page: &[Form], is_intact: bool) -> BTreeMap<BlockId, A
         // A stripe that was adopted after a recovery may have holes that the tables lack.
         let is_adopted = form.stripe.as_ref().is_some_and(|one| !one.is_verified);
         let is_alive = |minion| repair.minions.roster.lock().is_alive(minion);
-        let has_remains = (!is_intact || form.stripe.is_some())
-            && form.copies(|file, minion| repair.can_read(file, minion)) == 0
-            && form.files().any(|(_, minion, _)| is_alive(minion));
+        let has_remains =
+            (!is_intact || form.stripe.is_some() || form.row.counting().next().is_none())
+                && form.copies(|file, minion| repair.can_read(file, minion)) == 0
+                && form.files().any(|(_, minion, _)| is_alive(minion));
         let mut findings = repair.replicas.findings.lock();
         match findings.results.get(&form.block) {
             Some(found) => drop(examined.insert(form.block, Arc::clone(found))),

@@ -145,7 +145,10 @@ impl Examiner<'_> {
             repair.scan(move |reader| Ok(live_ranges(&reader.view_tables(), block, &mut 0)?));
         let live = live.await?;
         lost.retain(|range| overlaps(&live, *range));
+        // The remains of a stripe or a replica may have all referenced bytes, and yet yield no copy.
+        let is_bare = form.copies(|_, of| holders.iter().any(|one| one.minion == of)) == 0;
         let lacks = |one: &&Holder| match is_coded {
+            _ if is_bare => true,
             true => !lost.is_empty(),
             false => matches!(replies.get(&one.minion), Some(Reply::Part | Reply::Nothing)),
         };
@@ -162,8 +165,8 @@ impl Examiner<'_> {
                 .iter()
                 .filter(|one| one.health != ReplicaHealth::Lost),
         );
-        let is_spoiled = !lost.is_empty() && !is_awaited
-            || holders.iter().filter(lacks).any(has_holes) && lost.is_empty()
+        let is_spoiled = (is_bare || !lost.is_empty()) && !is_awaited
+            || !is_coded && holders.iter().filter(lacks).any(has_holes) && lost.is_empty()
             || !is_awaited && matches!(counting[..], [only] if only.is_damaged);
         let has_failed = replies.values().any(|reply| *reply == Reply::Unknown);
         Ok(Finding {

@@ -97,7 +97,8 @@ async fn inspect(world: &World, loss: Loss) -> Result<usize, String> {
         match status().await {
             Some(status) if is_healthy(&status) && status.minions.len() == world.minions() => break,
             status if world.elapsed() > until => {
-                return Err(format!("the remedy ends in {status:?}"));
+                let listed = self::listed().await;
+                return Err(format!("the remedy leaves {listed:?}, and {status:?}"));
             }
             _ => {}
         }
