@@ -421,7 +421,7 @@ impl Shared {
         }
         // Force a lookup, because the kernel checks a setattr against its cached owner.
         (places.iter()).for_each(|(parent, name)| names(*parent, vec![name.clone()]));
-        let are_writes = recalls.iter().all(|recall| recall.content);
+        let are_writes = !recalls.is_empty() && recalls.iter().all(|recall| recall.content);
         let within = match self.held.lock().is_empty() && !are_writes {
             true => NAME_WAIT,
             false => CHANGING_WAIT,
