@@ -56,7 +56,12 @@ pub(crate) async fn remove(repair: &Repair, minion: MinionId, lose: bool) -> Res
     if !lose {
         last_copies::refuse_loss(repair, &[minion]).await?;
     }
-    forget(repair, minion).await
+    forget(repair, minion).await?;
+    if lose {
+        // The last round may have ended while the minion still counted.
+        repair.replicas.survey.lock().outdate();
+    }
+    Ok(())
 }
 
 /// Removes a minion unconditionally; its replicas no longer count.
