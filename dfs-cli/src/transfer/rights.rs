@@ -1,4 +1,4 @@
-//! Narrows permissions, so that a copy with another group or without its ACL grants nobody more. Pure.
+//! Narrows permissions, so that a copy with another group or without its ACL grants no extra access.
 
 use bytes::Bytes;
 

@@ -81,7 +81,7 @@ pub(super) struct Runner<'a> {
     pub(super) claim: &'a Claim,
 }
 
-/// The cause of a job's failure, for the user who has started it.
+/// The cause of a job's failure, as shown to the user.
 fn reason(error: &FsError) -> String {
     let limit = match error {
         FsError::QuotaOfBytes { limit, .. } => dfs_host::settings::show_bytes(*limit),

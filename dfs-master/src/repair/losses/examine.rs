@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause before a live minion that did not answer is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// What a minion has of the ranges that it was asked for.
+/// How many of the requested ranges a minion can deliver.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reply {
     All,

@@ -273,7 +273,7 @@ async fn stores_survive_a_succession_beside_other_writers() {
             ours.hand_over().await;
         }
         store(&other, 2).await;
-        // While a write waits for the recalls of two clients, their commits wait for nobody.
+        // A write that waits for the recalls of two clients does not block their commits.
         let stall = other.kernel.stall.lock().await;
         let third = open(&dfs, inode).await;
         let written = tokio::spawn(async move { write(&third, PAGE as u64, &[7]).await });

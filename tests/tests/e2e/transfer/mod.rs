@@ -17,7 +17,7 @@ names() { dfs ls "$1" --json | sed -n 's/.*"name": *"\([^"]*\)".*/\1/p' | xargs;
 umask 022; set -x
 "#;
 
-/// Runs `dfs` of the current directory as an ordinary user, who is also in group 99.
+/// Runs `dfs` of the current directory as an ordinary user with the extra group 99.
 const AS_USER: &str = r#"user() { setpriv --reuid=1234 --regid=1234 --groups=99 ./dfs "$@"; }"#;
 
 /// Runs a script in an empty folder, beside a cluster without a mount in `../data`.
