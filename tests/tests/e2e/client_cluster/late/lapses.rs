@@ -292,15 +292,18 @@ mod waiting {
         let file = world.run(async {
             let inode = put(&world.theirs, ROOT, "table", &[1; 8192]).await.unwrap();
             let file = open(&world.ours, inode).await;
-            file.read(0, 4096).await.unwrap();
+            // This obtains a grant of space, and no write lease.
+            file.write_back(0, &[1; 4096], false).await.unwrap();
+            file.fsync().await.unwrap();
             file
         });
         world
             .there
             .block_on(overwrite(&world.theirs, file.inode(), 0, &[2; 8192]));
         world.run(async {
-            let written = file.write_back(0, &[3; 4096], false).await;
-            written.and(file.fsync().await).unwrap_err();
+            // A kernel would hold the round back until it has written the page. This client has none.
+            deferred(file.write_back(0, &[3; 4096], false));
+            file.fsync().await.unwrap_err();
         });
         let whole = [[3; 4096], [1; 4096]].concat();
         assert!(
