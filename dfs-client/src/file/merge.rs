@@ -141,16 +141,10 @@ impl File {
         self.core.runtime.spawn(work);
     }
 
-    /// Refreshes the file, with the layout from its first uncommitted page on.
+    /// Refreshes the file, with the layout under the pages of its first batch.
     pub(super) async fn view_batches(&self) -> Result<(), Error> {
-        let first = self
-            .state
-            .lock()
-            .buffer
-            .batches()
-            .front()
-            .and_then(|batch| batch.pages.iter().next().map(|(range, _)| range));
-        self.view(first.unwrap_or_default()).await
+        let pages = self.state.lock().first_pages();
+        self.view(pages).await
     }
 
     async fn view(&self, range: FileRange) -> Result<(), Error> {
@@ -180,7 +174,8 @@ impl File {
         };
         self.note_conflict(conflicts);
         let (era, differences) = {
-            let state = self.state.lock();
+            let mut state = self.state.lock();
+            state.buffer.join_outdated();
             (state.origins.era, state.differences())
         };
         let differences = match differences {
@@ -330,6 +325,14 @@ impl File {
 }
 
 impl State {
+    /// Returns the range from the first to the last page of the first batch.
+    fn first_pages(&self) -> FileRange {
+        let first = self.buffer.batches().front().into_iter();
+        let ranges = first.flat_map(|batch| batch.pages.iter().map(|(range, _)| range));
+        let all = ranges.reduce(|all, FileRange { end, .. }| FileRange { end, ..all });
+        all.unwrap_or_default()
+    }
+
     fn doubts_layout(&self, range: FileRange, now: Duration) -> bool {
         let is_covered = self.committed.content.covers(range);
         match self.has_write_lease() || self.buffered == Buffered::Claimed {
@@ -372,7 +375,11 @@ impl State {
             else {
                 continue;
             };
-            for new in spans((content, size), &[], range).ok_or(range)? {
+            let rest = || FileRange {
+                start: range.start,
+                ..self.first_pages()
+            };
+            for new in spans((content, size), &[], range).ok_or_else(rest)? {
                 let then = (&former.content, former.size);
                 let Some(old) = spans(then, &former.writes[..*count], new.range) else {
                     differences.push(Difference { old: None, new });

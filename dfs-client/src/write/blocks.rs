@@ -63,6 +63,18 @@ pub(crate) struct Sent {
 }
 
 impl Sent {
+    /// Adds bytes that were sent later.
+    pub(crate) fn join(&mut self, later: Sent) {
+        let is_repeated = |block| later.places.iter().any(|place| place.block == block);
+        self.places.retain(|place| !is_repeated(place.block));
+        self.places.extend(later.places);
+        self.extents.extend(later.extents);
+        for (block, end) in later.unsynced {
+            let known = self.unsynced.entry(block).or_default();
+            *known = end.max(*known);
+        }
+    }
+
     /// Splits off the extents of the first `bytes`, which must end at a segment's end.
     pub(crate) fn split_to(&mut self, bytes: u64) -> Sent {
         let mut left = bytes;

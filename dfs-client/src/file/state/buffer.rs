@@ -3,7 +3,7 @@
 use super::{
     committed::Committed,
     origins::{Former, Origin, Origins, Pages},
-    range_map::gaps,
+    range_map::{RangeMap, gaps},
 };
 use crate::{
     read::Plan,
@@ -16,6 +16,9 @@ use std::{collections::VecDeque, sync::Arc};
 
 /// Maximum segments per batch, and thus extents per commit.
 const SEGMENTS_MAX: usize = 4096;
+
+/// The size from which a batch is joined by no further one for a merge.
+const JOINED_BYTES_MAX: u64 = 8 << 20;
 
 /// Contiguous dirty bytes that trigger write-back.
 const STREAM_BYTES: usize = 1 << 20;
@@ -95,6 +98,29 @@ impl Batch {
             };
             sent.extents = sent.extents.iter().filter_map(|e| e.clip(kept)).collect();
         }
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = FileRange> {
+        let segments = self.segments.iter();
+        segments.map(|(at, bytes)| FileRange::of(*at, bytes.len() as u64))
+    }
+
+    /// Adds a later batch with other ranges. Both are replicated. The write count stays, so that no
+    /// flush takes its writes for committed.
+    fn join(&mut self, later: Batch) {
+        if let (Stage::Sent(sent), Stage::Sent(more)) = (&mut self.stage, later.stage) {
+            sent.join(more);
+        }
+        for (range, origin) in later.pages.iter() {
+            self.pages.insert(range, origin.clone());
+        }
+        self.segments.extend(later.segments);
+        self.charges.extend(later.charges);
+        self.records.extend(later.records);
+        self.bytes += later.bytes;
+        self.mtime = self.mtime.max(later.mtime);
+        self.kill_privileges |= later.kill_privileges;
+        self.is_merged |= later.is_merged;
     }
 
     /// Marks the batch as replicated, and clips the extents of data that was dropped meanwhile.
@@ -317,6 +343,28 @@ impl WriteBuffer {
             }
             writes += segments;
         }
+    }
+
+    /// Joins the outdated batches at the front, because each batch costs a merge and a commit. A full buffer
+    /// makes a batch of every few pages. A page that builds on an earlier batch must wait for its commit.
+    pub(crate) fn join_outdated(&mut self) {
+        let Some(mut first) = self.batches.pop_front() else {
+            return;
+        };
+        let mut taken = RangeMap::default();
+        first.ranges().for_each(|range| taken.insert(range, ()));
+        while let Some(later) = self.batches.pop_front_if(|later| {
+            let parts = |one: &Batch| Some(one.segments.len().max(one.sent()?.extents.len()));
+            let is_free = |range| taken.within(range).next().is_none();
+            (parts(&first).zip(parts(later))).is_some_and(|(one, more)| one + more <= SEGMENTS_MAX)
+                && first.bytes < JOINED_BYTES_MAX
+                && later.is_outdated()
+                && later.ranges().all(is_free)
+        }) {
+            later.ranges().for_each(|range| taken.insert(range, ()));
+            first.join(later);
+        }
+        self.batches.push_front(first);
     }
 
     /// Adds a write to the dirty data.

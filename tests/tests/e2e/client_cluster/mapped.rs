@@ -451,6 +451,39 @@ async fn a_recall_takes_more_pages_than_the_buffer_holds_while_their_commit_wait
 }
 
 #[tokio::test]
+async fn many_small_write_backs_share_their_merge() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let (inode, mut wanted) = make(&dfs, "file", 200 * PAGE, &[(0, 200 * PAGE)]).await;
+    let [ours, other] = start(&cluster, inode).await;
+    // Our first commit waits for this client, while each further page becomes a batch.
+    let stall = other.kernel.stall.lock().await;
+    let pages = || (0..200 * PAGE).step_by(PAGE);
+    for at in pages() {
+        other.store(at, 1).await;
+        ours.store(at + 1, wanted[at + 1]).await;
+        ours.kernel.pages.lock().await.get_mut(&at).unwrap().1 = false;
+    }
+    // The first page comes twice, and its second version builds on the first.
+    for (at, byte) in pages().map(|at| (at + 1, 2)).chain([(1, 7), (2, 3)]) {
+        (wanted[at / PAGE * PAGE], wanted[at]) = (1, byte);
+        ours.store(at, byte).await;
+        ours.kernel.write_back(false).await;
+        let file = ours.file.clone();
+        tokio::spawn(async move { file.flush().await.unwrap() });
+        pass(SECOND / 1000).await;
+    }
+    let commits = cluster.master.count(|request| {
+        matches!(request, MasterRequest::Change { change: Change::Commit { files, .. }, .. } if !files.is_empty())
+    });
+    drop(stall);
+    ours.msync().await.unwrap();
+    other.msync().await.unwrap();
+    assert!(whole(&dfs, inode).await == wanted);
+    assert!(commits() < 20, "{} commits", commits());
+}
+
+#[tokio::test]
 async fn a_compaction_between_the_read_and_the_msync_fails_no_merge() {
     let cluster = Tapped::simulated().await;
     let (dfs, maker) = (cluster.client().await, cluster.client().await);
