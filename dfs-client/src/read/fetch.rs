@@ -4,7 +4,7 @@
 //! data is bypassed. Corrupt, short and missing replicas are reported to the master.
 
 use super::{
-    hedge::{Range, hedge},
+    hedge::{Range, hedge, is_final},
     loans::{LOAN_READ_BYTES_MAX, Loans},
 };
 use crate::{
@@ -413,22 +413,6 @@ fn cut_short() -> Unread {
 }
 
 fn unread(place: &BlockPlace, failures: &[MinionFailure]) -> Unread {
-    let for_good = |f: &MinionFailure| match &f.failure {
-        Failure::Damaged(_) => true,
-        Failure::Refused(error) => matches!(
-            error,
-            BlockError::NotHere(_)
-                | BlockError::Short { .. }
-                | BlockError::Damaged { .. }
-                | BlockError::Gone(_)
-                | BlockError::Denied(_)
-        ),
-        Failure::Unreachable(_)
-        | Failure::TimedOut(_)
-        | Failure::TooLarge(_)
-        | Failure::Lags
-        | Failure::Stalled(_) => false,
-    };
     let said: Vec<String> = failures.iter().map(MinionFailure::to_string).collect();
     let why = match place.replicas.is_empty() {
         true => "no minion of the cluster has it".to_owned(),
@@ -436,7 +420,7 @@ fn unread(place: &BlockPlace, failures: &[MinionFailure]) -> Unread {
     };
     Unread {
         why,
-        for_good: failures.iter().all(for_good),
+        for_good: failures.iter().all(is_final),
         too_large: failures
             .iter()
             .any(|f| matches!(f.failure, Failure::TooLarge(_))),

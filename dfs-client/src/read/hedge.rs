@@ -10,7 +10,9 @@ use crate::{
     link::{Failure, MinionFailure, Minions, Order, Patience},
 };
 use dfs_host::task;
-use dfs_proto::{block::BlockPlace, checksum::Crc32c, id::MinionId, service::BlockBytes};
+use dfs_proto::{
+    block::BlockPlace, checksum::Crc32c, error::BlockError, id::MinionId, service::BlockBytes,
+};
 use futures::{StreamExt, stream::FuturesUnordered};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -29,6 +31,10 @@ const SILENT_ROUND_TRIPS: u32 = 16;
 
 /// A slower ping shows that the client's own link is distant or full.
 const NEAR_PING: Duration = Duration::from_millis(25);
+
+/// After so many holders without the data, all others are asked at once. Each holder of a lost stripe
+/// first tries to decode it.
+const SERIAL_LOSSES_MAX: usize = 3;
 
 /// Interval for rechecking the budget.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -114,6 +120,12 @@ pub(crate) async fn hedge(
                     Err(failure) => {
                         report(&failure);
                         failures.push(failure);
+                        if failures.iter().filter(|one| is_final(one)).count() == SERIAL_LOSSES_MAX {
+                            for minion in untried.by_ref() {
+                                waiting.push(ask(minions, range, minion));
+                                attempts.push(attempt(minions, range, minion));
+                            }
+                        }
                     }
                 }
             }
@@ -125,6 +137,26 @@ pub(crate) async fn hedge(
                 }
             }
         }
+    }
+}
+
+/// Whether a replica lacks the data or is corrupt, so that a retry there is useless.
+pub(super) fn is_final(failure: &MinionFailure) -> bool {
+    match &failure.failure {
+        Failure::Damaged(_) => true,
+        Failure::Refused(error) => matches!(
+            error,
+            BlockError::NotHere(_)
+                | BlockError::Short { .. }
+                | BlockError::Damaged { .. }
+                | BlockError::Gone(_)
+                | BlockError::Denied(_)
+        ),
+        Failure::Unreachable(_)
+        | Failure::TimedOut(_)
+        | Failure::TooLarge(_)
+        | Failure::Lags
+        | Failure::Stalled(_) => false,
     }
 }
 
