@@ -14,8 +14,10 @@ use crate::{
     space::needs_seal,
 };
 use dfs_meta::{
+    blocks::uses,
     command::{Act, Outcome},
-    reader::{BlockRow, BlockState},
+    reader::{BlockRow, BlockState, Reader},
+    tables::{rows::SessionRow, txn::Rows},
 };
 use dfs_proto::{
     error::FsError,
@@ -35,6 +37,9 @@ const UNDER_REPLICATED_MAX: Duration = Duration::from_secs(20);
 
 /// How long a block may stay open. The scrub verifies only sealed blocks.
 const OPEN_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The most references of a block that are read before its seal: those of a block of the smallest files.
+const USES_READ_MAX: usize = 1 << 14;
 
 /// The state that the scan carries from one tick to the next.
 #[derive(Debug, Default)]
@@ -246,6 +251,20 @@ fn on_shaky_minion(repair: &Repair, row: &BlockRow) -> bool {
         .any(|(minion, _)| !roster.is_alive(*minion) || roster.drains(*minion))
 }
 
+/// The end of the bytes that files use of a block, if it is cheap to find and no commit can raise it.
+fn final_end(reader: &Reader, block: BlockId) -> Result<Option<u32>, FsError> {
+    let view = reader.view_tables();
+    let Some(row) = view.row::<BlockRow>(block)? else {
+        return Ok(None);
+    };
+    if view.has::<SessionRow>(row.session)? {
+        return Ok(None);
+    }
+    let all = uses::page(&view, uses::whole(block), None, USES_READ_MAX)?;
+    let end = all.iter().map(|one| one.extent.block_end()).max();
+    Ok((all.len() < USES_READ_MAX).then_some(end.unwrap_or(0)))
+}
+
 async fn take(repair: &Repair, block: BlockId, step: Settling) -> Result<(), FsError> {
     match step {
         Settling::Wait => {}
@@ -257,6 +276,7 @@ async fn take(repair: &Repair, block: BlockId, step: Settling) -> Result<(), FsE
         }
         Settling::Seal { measured, .. } if awaited::may_be_longer(repair, block, &measured)? => {}
         Settling::Seal { measured, waited } => {
+            let used = paged::query(&repair.reader, move |reader| final_end(reader, block)).await?;
             let outcome = repair
                 .act(Act::SealMeasured {
                     block,
@@ -266,8 +286,10 @@ async fn take(repair: &Repair, block: BlockId, step: Settling) -> Result<(), FsE
                 .await?;
             if let Outcome::Sealed(Some(length)) = outcome {
                 tracing::info!(%block, length, "sealed a block whose writer is gone");
-                // Files may have shrunk, and the sessions that cache their sizes are unknown.
-                repair.sessions.table.lock().broadcast(&Event::ForgetAll);
+                if used.is_none_or(|end| end > length) {
+                    // Files may have shrunk, and the sessions that cache their sizes are unknown.
+                    repair.sessions.table.lock().broadcast(&Event::ForgetAll);
+                }
                 repair.jobs.lock().discard_lengths_from(block, length);
             }
         }

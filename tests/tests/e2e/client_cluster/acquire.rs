@@ -48,7 +48,6 @@ async fn old_tree(
     let last = super::open(&maker, made.last().unwrap().2).await;
     last.fsync().await.unwrap();
     maker.shutdown(PATIENCE).await.unwrap();
-    // The master ends all leases when it seals a block whose writer is gone.
     let admin: AdminClient = cluster.local().await;
     eventually("the blocks are sealed", async || {
         let blocks = admin.blocks(soon(), BlockId(0), 1000).await.unwrap();
