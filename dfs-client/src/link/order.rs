@@ -4,6 +4,9 @@ use super::health::State;
 use dfs_proto::id::MinionId;
 use std::cmp::Reverse;
 
+/// The contiguous bytes that one replica serves. A hard disk takes three seeks' time to read them.
+const TURN_BYTES: u32 = 4 << 20;
+
 /// The replica ranking for one read.
 #[derive(Debug)]
 pub(crate) struct Order {
@@ -30,21 +33,25 @@ pub(crate) struct Standing {
     pub(crate) share: u64,
 }
 
+impl Standing {
+    /// Latency differences between healthy minions are mostly noise, so they have no part in the rank.
+    fn rank(&self) -> [bool; 5] {
+        let (is_suspect, is_demoted) = (self.state == State::Suspect, self.state != State::Healthy);
+        [is_suspect, self.late, is_demoted, !self.near, self.far]
+    }
+}
+
 /// Sorts best first: by responsiveness, slowness, locality, then hash.
 pub(crate) fn order(standings: &mut [Standing]) {
-    // Latency differences between healthy minions are mostly noise, and switching replicas wastes
-    // the minions' caches.
-    standings.sort_by_key(|s| {
-        (
-            s.state == State::Suspect,
-            s.late,
-            s.state != State::Healthy,
-            !s.near,
-            s.far,
-            Reverse(s.share),
-            s.minion,
-        )
-    });
+    standings.sort_by_key(|s| (s.rank(), Reverse(s.share), s.minion));
+}
+
+/// Lets the best of the sorted replicas take turns along a block, so that a stream uses all their disks.
+/// Each offset has one replica, so the minions' caches hold no byte twice.
+pub(crate) fn take_turns(standings: &mut [Standing], offset: u32) {
+    let best = standings.partition_point(|one| one.rank() == standings[0].rank());
+    let turn = (offset / TURN_BYTES) as usize % best.max(1);
+    standings[..best].rotate_left(turn);
 }
 
 #[cfg(test)]
@@ -80,6 +87,35 @@ mod tests {
         all[2].state = State::Healthy;
         order(&mut all);
         assert_eq!(minions(&all), [1, 3, 2]);
+    }
+
+    #[test]
+    fn only_the_best_replicas_take_turns() {
+        let firsts = |third| {
+            [0, TURN_BYTES - 1, TURN_BYTES, 2 * TURN_BYTES].map(|offset| {
+                let mut all = [of(3, State::Healthy), of(2, State::Healthy), third];
+                order(&mut all);
+                take_turns(&mut all, offset);
+                all[0].minion.0
+            })
+        };
+        let healthy = of(1, State::Healthy);
+        assert_eq!(firsts(healthy), [3, 3, 2, 1]);
+        assert_eq!(firsts(of(1, State::Slow)), [3, 3, 2, 3]);
+        assert_eq!(
+            firsts(Standing {
+                far: true,
+                ..healthy
+            }),
+            [3, 3, 2, 3]
+        );
+        assert_eq!(
+            firsts(Standing {
+                near: true,
+                ..healthy
+            }),
+            [1; 4]
+        );
     }
 
     fn standing() -> impl Strategy<Value = Standing> {

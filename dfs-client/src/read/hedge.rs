@@ -76,10 +76,11 @@ pub(crate) async fn hedge(
     report: impl Fn(&MinionFailure),
 ) -> Result<Vec<Run>, Vec<MinionFailure>> {
     minions.note_transfer(runtime);
+    let offset = range.parts.first().map_or(0, |(start, _)| *start);
     let Order {
         mut replicas,
         trial,
-    } = minions.order(range.place, range.bytes());
+    } = minions.order(range.place, offset, range.bytes());
     if let (Some(_), Some((start, end))) = (range.place.shape(), range.parts.first()) {
         Box::pin(minions.prefer_holder(
             range.place,

@@ -19,6 +19,8 @@ use std::{
 
 /// A read of this size, or this close behind the last one, gains from the kernel's read-ahead.
 const SEQUENTIAL_BYTES: u64 = 256 << 10;
+/// The bytes after which a client turns to another replica.
+const TURN_BYTES: u64 = 4 << 20;
 
 /// btrfs frees an extent only with its last byte, so holes and truncations need small extents.
 const BTRFS_EXTENT_BYTES: usize = 256 << 10;
@@ -69,7 +71,7 @@ impl RealDisk {
             path,
             is_btrfs: self.btrfs.is_some(),
             sync_failed: Mutex::new(false),
-            last_read: Mutex::default(),
+            reads: Mutex::default(),
         });
         let mut open = self.open.lock();
         let open = open.as_mut().ok_or_else(released)?;
@@ -227,20 +229,40 @@ struct RealFile {
     /// Whether a sync has failed. The kernel reports the failure once and lets the next sync
     /// succeed.
     sync_failed: Mutex<bool>,
-    /// The offset of the last read, and whether read-ahead is off.
-    last_read: Mutex<(u64, bool)>,
+    reads: Mutex<Reads>,
+}
+
+/// The pattern of a file's reads. Pure.
+#[derive(Default)]
+struct Reads {
+    last: u64,
+    /// The target of the last jump over another replica's turn.
+    turn: Option<u64>,
+    is_scattered: bool,
+}
+
+impl Reads {
+    /// Records a read. Returns whether the reads are scattered, if that has changed.
+    fn note(&mut self, offset: u64, len: u64) -> Option<bool> {
+        let last = std::mem::replace(&mut self.last, offset);
+        if offset.abs_diff(last) > TURN_BYTES {
+            self.turn = Some(offset);
+        }
+        self.turn.take_if(|turn| offset > *turn + TURN_BYTES);
+        let is_scattered = match len < SEQUENTIAL_BYTES {
+            true => offset.wrapping_sub(last) > SEQUENTIAL_BYTES,
+            false => self.turn.is_some(),
+        };
+        (offset != last && std::mem::replace(&mut self.is_scattered, is_scattered) != is_scattered)
+            .then_some(is_scattered)
+    }
 }
 
 impl RealFile {
-    /// Turns read-ahead off for small, scattered reads.
+    /// Turns read-ahead off for scattered reads, and for a stream of which this file serves only turns.
     fn advise(&self, offset: u64, len: usize) {
-        let mut last = self.last_read.lock();
-        if offset == last.0 {
-            return;
-        }
-        let is_scattered =
-            (len as u64) < SEQUENTIAL_BYTES && offset.wrapping_sub(last.0) > SEQUENTIAL_BYTES;
-        if std::mem::replace(&mut *last, (offset, is_scattered)).1 != is_scattered {
+        let mut reads = self.reads.lock();
+        if let Some(is_scattered) = reads.note(offset, len as u64) {
             let advice = match is_scattered {
                 true => PosixFadviseAdvice::POSIX_FADV_RANDOM,
                 false => PosixFadviseAdvice::POSIX_FADV_NORMAL,
@@ -379,6 +401,18 @@ fn named(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn read_ahead_is_off_for_turns_and_on_for_a_whole_stream() {
+        let changes = |mibs: &[u64]| {
+            let mut reads = Reads::default();
+            let mut note = |mib: &u64| reads.note(mib << 20, 1 << 20).map(|off| (*mib, off));
+            Vec::from_iter(mibs.iter().filter_map(&mut note))
+        };
+        assert_eq!(changes(&[0, 2, 1, 3, 4, 5, 6]), []);
+        assert_eq!(changes(&[0, 1, 2, 3, 12, 13, 14, 15, 24, 25]), [(12, true)]);
+        assert_eq!(changes(&[8, 9, 10, 11, 12, 13]), [(8, true), (13, false)]);
+    }
 
     #[test]
     fn an_exhausted_quota_is_a_full_disk() {

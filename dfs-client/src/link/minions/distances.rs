@@ -91,6 +91,11 @@ impl Minions {
         trips.values().map(|trip| trip.at(now) * 2 + MARGIN).min()
     }
 
+    /// Whether a round trip to the nearest minion takes at most a few milliseconds, or is unknown.
+    pub(super) fn are_close(&self) -> bool {
+        self.far_limit(self.now()) < Some(MARGIN * 3)
+    }
+
     /// The minions that are much farther than the nearest one, or have yet to answer.
     pub(crate) fn far(&self) -> Vec<MinionId> {
         let now = self.now();
@@ -113,9 +118,9 @@ impl Minions {
 
     /// Like [`Minions::far`], for a new chain. Waits for a measurement if that costs only milliseconds.
     pub(crate) async fn far_for_chain(self: &Arc<Self>, runtime: &Handle) -> Vec<MinionId> {
-        let limit = self.far_limit(self.now());
+        let are_close = self.are_close();
         if let Some(measuring) = self.note_transfer(runtime)
-            && limit < Some(MARGIN * 3)
+            && are_close
         {
             let _ = timeout(MARGIN * 4, measuring).await;
         }

@@ -4,7 +4,7 @@ use super::{Minions, Peer, medians};
 use crate::link::{
     budget::{Counts, Tally},
     health::{PATIENCE_MAX, Signal, State, patience, silence},
-    order::{Order, Standing, order},
+    order::{Order, Standing, order, take_turns},
 };
 use dfs_host::loan;
 use dfs_proto::{
@@ -15,6 +15,9 @@ use dfs_proto::{
     wire::Address,
 };
 use std::{path::PathBuf, time::Duration};
+
+/// Smaller reads stay with one local minion; see [`share`].
+const NEAR_TURN_BYTES_MIN: u32 = 256 << 10;
 
 /// The hedge delays for one replica.
 #[derive(Debug, Clone, Copy)]
@@ -46,12 +49,13 @@ impl Minions {
         socket.zip(self.filesystem.get().copied())
     }
 
-    /// Ranks a block's replicas for a read of `bytes`.
-    pub(crate) fn order(&self, place: &BlockPlace, bytes: u32) -> Order {
+    /// Ranks a block's replicas for a read of `bytes` from `offset` on.
+    pub(crate) fn order(&self, place: &BlockPlace, offset: u32, bytes: u32) -> Order {
         let (now, read) = (self.clock.monotonic(), Signal::read(bytes));
         Counts::count(&self.counts.reads);
         self.budget.lock().earn();
-        let far = self.far();
+        // Across a distant link the disks are no limit, and each further connection starts slowly.
+        let (far, are_close) = (self.far(), self.are_close());
         let peers = self.peers.read();
         let medians = medians(&peers, &place.replicas, read, now);
         let standing = |minion: &MinionId| {
@@ -72,6 +76,10 @@ impl Minions {
         };
         let mut standings: Vec<Standing> = place.replicas.iter().map(standing).collect();
         order(&mut standings);
+        let is_local = standings.first().is_some_and(|best| best.near);
+        if are_close && (bytes >= NEAR_TURN_BYTES_MIN || !is_local) {
+            take_turns(&mut standings, offset);
+        }
         let trial = standings
             .iter()
             .skip(1)
@@ -172,7 +180,6 @@ impl Minions {
 
 /// Returns the rendezvous hash that spreads blocks over equally ranked minions. Local minions use
 /// one value for all blocks: they share CPUs, and alternating between processes costs wake-ups.
-/// This forgoes spreading over their disks, but one minion can have several.
 fn share(minion: MinionId, block: BlockId, near: bool) -> u64 {
     let block = if near { 0 } else { block.0 };
     mix(block ^ (u64::from(minion.0) << 48))
