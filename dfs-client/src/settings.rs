@@ -18,7 +18,7 @@ pub struct Settings {
     pub cache_bytes: u64,
     /// Bytes written and not yet committed, over all files; writers wait above it.
     pub dirty_bytes: u64,
-    /// The maximum read-ahead per handle, in bytes.
+    /// The maximum read-ahead of one stream, in bytes.
     pub read_ahead_bytes: u64,
 }
 
@@ -36,7 +36,7 @@ impl Default for Settings {
             operation_timeout: Duration::from_secs(75),
             cache_bytes: 256 << 20,
             dirty_bytes: 64 << 20,
-            read_ahead_bytes: 16 << 20,
+            read_ahead_bytes: 32 << 20,
         }
     }
 }

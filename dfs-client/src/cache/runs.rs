@@ -18,7 +18,7 @@ const SHARDS: u64 = 16;
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(super) start: u32,
-    pub(super) end: u32,
+    pub(crate) end: u32,
     all: Bytes,
 }
 

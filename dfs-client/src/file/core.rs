@@ -6,7 +6,7 @@ use crate::{
     error::Error,
     link::{Master, Minions, Wait, Waits, ask},
     outbox::Observer,
-    read::{Fetcher, Upcoming},
+    read::{Fetcher, Habits, Upcoming, Window},
     settings::Settings,
     write::{Blocks, Buffers, Grants, Room},
 };
@@ -51,8 +51,8 @@ pub(crate) struct Core {
     pub(crate) listings: Listings,
     pub(crate) rewrites: Mutex<Rewrites>,
     pub(crate) misses: Mutex<Misses>,
-    /// The part that programs have lately read of larger files, if only their start.
-    pub(crate) head_bytes: Mutex<Option<u64>>,
+    /// The use that programs have lately made of read-ahead.
+    pub(crate) habits: Arc<Mutex<Habits>>,
     /// Held shared by cache grants and exclusively by recalls. Granted data thus reaches the cache
     /// holder before its invalidation.
     pub(crate) gate: RwLock<()>,
@@ -129,7 +129,7 @@ impl Core {
             negative_cache: NegativeCache::new(master.lease.clone()),
             listings: Listings::new(master.lease.clone()),
             rewrites: Mutex::default(),
-            head_bytes: Mutex::default(),
+            habits: Arc::default(),
             misses: Mutex::default(),
             gate: RwLock::default(),
             cache_holder,
@@ -207,6 +207,12 @@ impl Core {
             lost.refute(&current.answer, current.source.index);
         }
         lost.report(inode, &mut observer.lock(), self.now())
+    }
+
+    /// Returns the read-ahead state for a new handle.
+    pub(crate) fn window(&self) -> Mutex<Window> {
+        let (bytes_max, is_remote) = (self.settings.read_ahead_bytes, self.minions.are_remote());
+        Mutex::new(Window::new(bytes_max, is_remote, self.habits.clone()))
     }
 
     pub(crate) fn is_leaving(&self) -> bool {

@@ -59,9 +59,7 @@ impl PastFile {
     pub(crate) async fn open(core: &Arc<Core>, request: PastRequest) -> Result<PastFile, Error> {
         let View { attr, content } = view(core, &request, PastQuery::Open).await?;
         Ok(PastFile {
-            window: Mutex::new(
-                Window::new(core.settings.read_ahead_bytes).across(core.minions.are_remote()),
-            ),
+            window: core.window(),
             content: Mutex::new(Content::of(content, &attr)),
             core: core.clone(),
             request,
@@ -103,10 +101,8 @@ impl PastFile {
             return Ok(Bytes::new());
         }
         let reach = self.core.minions.fetched_at_once().unwrap_or(u64::MAX);
-        let (ahead, sequential) = {
-            let mut window = self.window.lock();
-            (window.read(range, size, reach), window.is_sequential())
-        };
+        let ahead = self.window.lock().read(range, size, reach);
+        let (ahead, sequential) = (ahead.range, ahead.is_stream);
         let planned = |ahead| plan_of(&self.content.lock(), ahead, fetcher.has_disk()).ok();
         if let Some(plan) = ahead.and_then(planned) {
             fetcher.read_ahead(

@@ -70,13 +70,12 @@ impl OpenFile {
         (file, seen): (Arc<File>, u64),
         id: u64,
     ) -> Arc<OpenFile> {
-        let window = Window::new(core.settings.read_ahead_bytes).across(core.minions.are_remote());
         Arc::new(OpenFile {
             losses: Mutex::new(Observer::opened_at(core.now())),
+            window: core.window(),
             core,
             table,
             file,
-            window: Mutex::new(window),
             seen: Mutex::new(Seen {
                 at_fsync: seen,
                 at_all: seen,
@@ -207,18 +206,12 @@ impl OpenFile {
         self.table.read_upcoming(&self.core, &self.file);
         let size = self.file.size();
         let reach = self.core.minions.fetched_at_once().unwrap_or(u64::MAX);
-        let (ahead, sequential) = {
-            let mut window = self.window.lock();
-            window.expect(|| *self.core.head_bytes.lock());
-            let ahead = window.read(range, size, reach);
-            (ahead, window.is_sequential())
-        };
-        if let Some(ahead) = ahead {
-            self.core
-                .fetcher
-                .read_ahead(self.file.units(ahead, sequential));
+        let ahead = self.window.lock().read(range, size, reach);
+        if let Some(range) = ahead.range {
+            let units = self.file.units(range, ahead.is_stream);
+            self.core.fetcher.read_ahead(units);
         }
-        sequential
+        ahead.is_stream
     }
 
     /// Buffers `data` if that needs no wait. Without an offset, appends at the cluster-wide end of
@@ -464,10 +457,7 @@ impl OpenFile {
         if let Some(number) = self.locks_as.get() {
             self.file.unlock_with(*number);
         }
-        let window = *self.window.lock();
-        if let Some(head) = window.lesson(self.file.size()) {
-            *self.core.head_bytes.lock() = head;
-        }
+        self.window.lock().close();
         *self.record.lock() = Recorded::default();
         if self.file.let_go() {
             if self.file.is_unsent() {

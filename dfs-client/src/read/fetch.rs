@@ -14,7 +14,11 @@ use crate::{
 use bytes::{Bytes, BytesMut};
 use dfs_host::task;
 use dfs_proto::{
-    block::BlockPlace, error::BlockError, extent::Extent, id::BlockId, service::RANGES_MAX,
+    block::BlockPlace,
+    error::BlockError,
+    extent::{Extent, PIECE_BYTES},
+    id::BlockId,
+    service::RANGES_MAX,
     session::BadReplica,
 };
 use futures::{
@@ -42,7 +46,7 @@ pub(crate) const SCATTERED_MIN: usize = 4;
 const HALVED_MIN: u32 = 4096;
 
 /// Maximum read-ahead bytes in flight.
-const AHEAD_BYTES_MAX: usize = 32 << 20;
+const AHEAD_BYTES_MAX: usize = 48 << 20;
 
 /// Why no replica served the bytes.
 #[derive(Debug, Clone)]
@@ -119,6 +123,19 @@ impl Fetcher {
         self.runs.get(unit.place.block, start, end).is_none()
     }
 
+    /// Returns a unit without its cached start. Reads have fetched that before they counted as a stream.
+    fn rest_of(&self, mut unit: Unit) -> Option<Unit> {
+        let ((start, end), mut at) = (unit.range, unit.range.0);
+        while at < end
+            && let Some(run) = self.runs.get(unit.place.block, at, at + 1)
+        {
+            at = run.end;
+        }
+        // The next read begins within the last cached piece, and one run must have all its bytes.
+        unit.range.0 = at.saturating_sub(PIECE_BYTES).max(start);
+        (at < end).then_some(unit)
+    }
+
     /// Empties the memory, because a restored cluster may reuse block ids.
     pub(crate) fn forget_all(&self) {
         self.runs.clear();
@@ -166,8 +183,8 @@ impl Fetcher {
     /// Prefetches the units that are not cached, in flight, or over the read-ahead limit. Neighbours in
     /// a block share a fetch, unless their tags differ.
     pub(crate) fn read_ahead(self: &Arc<Self>, units: impl Iterator<Item = Unit>) {
-        let (mut units, mut joined) =
-            (units.filter(|unit| self.lacks(unit)).peekable(), Vec::new());
+        let missing = units.filter_map(|unit| self.rest_of(unit));
+        let (mut units, mut joined) = (missing.peekable(), Vec::new());
         while let Some(mut unit) = units.next() {
             while let Some(next) = units.next_if(|next| {
                 next.range.0 == unit.range.1

@@ -4,6 +4,7 @@ mod fetch;
 mod hedge;
 mod loans;
 mod plan;
+mod stream;
 mod upcoming;
 mod window;
 
@@ -11,4 +12,4 @@ pub(crate) use fetch::{Fetcher, SCATTERED_MIN, UNIT_BYTES, Unit, Unread};
 pub(crate) use loans::LOAN_READ_BYTES_MAX;
 pub(crate) use plan::{Plan, Source, Span, gather, zeros};
 pub(crate) use upcoming::Upcoming;
-pub(crate) use window::{HEAD_BYTES_MAX, Window};
+pub(crate) use window::{HEAD_BYTES_MAX, Habits, Window};

@@ -1,151 +1,240 @@
-//! The adaptive read-ahead window of one handle. Pure.
+//! Decides the read-ahead of one handle, by one rule: fetch more only where fetched bytes get used.
 //!
-//! The window doubles while reads are sequential, and closes at the first jump. Sequential
-//! detection has a tolerance, because the kernel reorders the reads of one stream.
-//!
-//! While the window is closed, the last short run predicts the next: the header of another file, or the
-//! bytes after another seek.
+//! A stream may fetch ahead a quarter of what it has read in sequence. A new one has no such record, so it
+//! may fetch as much as the previous one has read: the header of another file, or the bytes after
+//! another seek. Prefetched bytes that nothing reads put the client into debt. Until reads have paid
+//! that off, streams fetch only an eighth of their length ahead.
 
+use super::stream::Stream;
 use dfs_proto::extent::FileRange;
+use parking_lot::Mutex;
+use std::sync::Arc;
 
-/// The first window, in bytes.
+/// The least that a stream fetches ahead.
 pub(crate) const FIRST_BYTES: u64 = 1 << 20;
 
-/// The bytes after a jump from which a reader across a network counts as a stream.
+/// The run from which a reader across a network counts as a stream. The kernel's read-ahead makes a
+/// short one look longer.
 const STREAM_BYTES_MIN: u64 = 3 << 19;
+/// The same for other readers, in reads.
+const STREAM_READS_MIN: u32 = 3;
 
-/// From this size, the start of a file counts as a jump. Many programs read only a header.
+/// From this size, the start of a file counts as a seek. Many programs read only a header.
 const LARGE_FILE_BYTES: u64 = 32 << 20;
-
-/// A step forwards or backwards by at most this many bytes is no jump.
-const TOLERANCE_BYTES: u64 = 2 << 20;
 
 /// A file up to this size is fetched whole, and a longer start of a file is no header.
 pub(crate) const HEAD_BYTES_MAX: u64 = 256 << 10;
 
-/// The most bytes that a seek fetches ahead.
-const SEEK_BYTES_MAX: u64 = 1 << 20;
+/// The streams of one handle, such as the threads on a mapping.
+const STREAMS_MAX: usize = 8;
 
-/// The read-ahead state of one reader.
-#[derive(Debug, Clone, Copy)]
+/// A stream asks again once it has used so much of its lead, or half of it.
+const REFILL_BYTES: u64 = 2 << 20;
+
+/// The read bytes that pay for a wasted one, and the limits of the debt and the savings.
+const WASTE_WEIGHT: u64 = 10;
+const BALANCES: (i64, i64) = (-320 << 20, 16 << 20);
+
+/// The run for each byte of lead. The lead is wasted when the run ends.
+const RUN_PER_LEAD: u64 = 4;
+const RUN_PER_LEAD_IN_DEBT: u64 = 8;
+
+/// The lead that all streams of a client share, because it must stay in the cache, and the least share.
+const SHARED_BYTES: u64 = 64 << 20;
+const SHARE_BYTES_MIN: u64 = 8 << 20;
+
+/// The experience that the handles of a client share.
+#[derive(Debug, Default)]
+pub(crate) struct Habits {
+    /// The part that programs have lately read of larger files, if only their start.
+    pub(crate) head: Option<u64>,
+    /// The balances of the streams after a seek, and of those from the start of a file.
+    balances: [i64; 2],
+    /// The streams that have more to prefetch.
+    leading: u64,
+}
+
+impl Habits {
+    fn balance(&mut self, stream: &Stream) -> &mut i64 {
+        &mut self.balances[usize::from(stream.span.start == 0)]
+    }
+
+    /// Credits a read. A stream that arrives at the end of its file has wasted nothing, and ends a debt.
+    fn earn(&mut self, stream: &Stream, read: FileRange, size: u64) {
+        let is_complete = read.end >= size && stream.run() >= STREAM_BYTES_MIN;
+        let balance = self.balance(stream);
+        let least = if is_complete { 0 } else { BALANCES.0 };
+        *balance = (balance.saturating_add_unsigned(read.len())).clamp(least, BALANCES.1);
+    }
+
+    /// Charges a stream that the reader has left, once. `head` limits the first fetch of a file instead.
+    fn charge(&mut self, stream: &mut Stream) {
+        if stream.charged.is_none() && (stream.span.start > 0 || stream.span.end > FIRST_BYTES) {
+            let (balance, cost) = (self.balance(stream), stream.unused() * WASTE_WEIGHT);
+            let left = balance.saturating_sub_unsigned(cost).max(BALANCES.0);
+            stream.charged = Some(std::mem::replace(balance, left) - left);
+        }
+    }
+
+    fn refund(&mut self, stream: &mut Stream) {
+        let (charged, balance) = (stream.charged.take(), self.balance(stream));
+        *balance += charged.unwrap_or(0);
+    }
+}
+
+/// The decision at one read.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Ahead {
+    pub(crate) range: Option<FileRange>,
+    /// Whether fetches should include the surrounding bytes.
+    pub(crate) is_stream: bool,
+}
+
+/// The read-ahead state of one handle.
+#[derive(Debug)]
 pub(crate) struct Window {
-    /// The expected offset of the next read.
-    next: u64,
-    /// The window size; 0 during random access.
-    bytes: u64,
-    /// The end of the range already requested.
-    asked: u64,
+    habits: Arc<Mutex<Habits>>,
     bytes_max: u64,
-    /// Across a network, the offset of the last jump. The window is then at most the bytes read since.
-    jumped_to: Option<u64>,
-    /// The bytes that the reader is expected to take from the start of a larger file, if not all.
-    head: Option<u64>,
-    /// The bytes read since the last jump, in all, and from the start without a gap.
-    run: u64,
+    /// Whether wasted bytes would cross a network.
+    is_remote: bool,
+    /// The last used stream comes last.
+    streams: Vec<Stream>,
+    /// The streams that count in [`Habits::leading`].
+    leading: u64,
+    /// The size of the file, and the bytes read: in all, and from the start without a gap.
+    size: u64,
     total: u64,
     start: u64,
 }
 
 impl Window {
-    /// Creates a closed window that can grow to `bytes_max`.
-    pub(crate) fn new(bytes_max: u64) -> Window {
+    /// Creates a window whose streams fetch up to `bytes_max` ahead.
+    pub(crate) fn new(bytes_max: u64, is_remote: bool, habits: Arc<Mutex<Habits>>) -> Window {
         Window {
-            next: 0,
-            bytes: 0,
-            asked: 0,
+            habits,
             bytes_max,
-            jumped_to: None,
-            head: None,
-            run: 0,
+            is_remote,
+            streams: Vec::new(),
+            leading: 0,
+            size: 0,
             total: 0,
             start: 0,
         }
     }
 
-    /// Makes the window follow the bytes read, if wasted ones would cross a network.
-    pub(crate) fn across(self, is_remote: bool) -> Window {
-        Window {
-            jumped_to: is_remote.then_some(0),
-            ..self
-        }
-    }
-
-    /// Sets the expected header, before the first read.
-    pub(crate) fn expect(&mut self, head: impl FnOnce() -> Option<u64>) {
-        if self.total == 0 {
-            self.head = head();
-        }
-    }
-
-    /// The header to expect of the next file, if the reads of this one show anything.
-    pub(crate) fn lesson(&self, size: u64) -> Option<Option<u64>> {
-        let is_header = self.total <= HEAD_BYTES_MAX;
-        (self.start > 0 && size > HEAD_BYTES_MAX).then(|| is_header.then_some(self.start))
-    }
-
-    /// Whether access is sequential.
-    pub(crate) fn is_sequential(&self) -> bool {
-        self.bytes > 0
-    }
-
-    /// Records a read and returns the range to prefetch. The window is capped at `reach`, but not
-    /// below its first size.
-    pub(crate) fn read(&mut self, read: FileRange, size: u64, reach: u64) -> Option<FileRange> {
-        let goes_on = read.start <= self.next.saturating_add(TOLERANCE_BYTES)
-            && read.end.saturating_add(TOLERANCE_BYTES) >= self.next;
-        self.total += read.len();
+    /// Records a read of a file of `size`. The lead is capped at `reach`, but not below [`FIRST_BYTES`].
+    pub(crate) fn read(&mut self, read: FileRange, size: u64, reach: u64) -> Ahead {
+        let habits = self.habits.clone();
+        let habits = &mut *habits.lock();
+        (self.size, self.total) = (size, self.total.saturating_add(read.len()));
         if read.start == self.start {
             self.start = read.end;
         }
-        if !goes_on {
-            let last = std::mem::replace(&mut self.run, read.len());
-            self.next = read.end;
-            self.bytes = 0;
-            self.jumped_to = self.jumped_to.and(Some(read.start));
-            self.asked = read.end;
-            let expected = self
-                .jumped_to
-                .and((last <= SEEK_BYTES_MAX).then_some(last))?;
-            return rest_of(read, expected, size);
-        }
-        self.next = self.next.max(read.end);
-        self.run += read.len();
-        if let Some(head) = self.head
-            && size > HEAD_BYTES_MAX
-            && self.total <= (head * 4).min(HEAD_BYTES_MAX)
-        {
-            return rest_of(read, head, size).filter(|_| read.start == 0);
-        }
-        let run = self
-            .jumped_to
-            .map_or(u64::MAX, |start| self.next.saturating_sub(start));
-        // The kernel's read-ahead makes a short run look longer.
-        if (self.jumped_to > Some(0) || size >= LARGE_FILE_BYTES) && run < STREAM_BYTES_MIN {
-            return None;
-        }
-        if self.bytes == 0 {
-            // One read at the start of the file opens the window. After a jump, it takes a second,
-            // sequential read.
-            self.bytes = FIRST_BYTES.min(self.bytes_max);
-            self.asked = read.start;
-        }
-        // Ask again once half the window was used up, so that requests stay large.
-        let bytes = self.bytes.min(reach.min(run).max(FIRST_BYTES));
-        let left = self.asked.saturating_sub(self.next);
-        if left > bytes / 2 {
-            return None;
-        }
-        let ahead = FileRange {
-            start: self.asked.max(read.start),
-            end: self.next.saturating_add(bytes).min(size),
+        let previous = self.streams.last().copied();
+        let mut stream = self.take_stream(read, habits);
+        habits.earn(&stream, read, size);
+        let is_trusted = *habits.balance(&stream) >= 0;
+        let is_first = stream.span.start == 0;
+        let is_header = |head: &u64| {
+            is_first && size > HEAD_BYTES_MAX && self.total <= (head * 4).min(HEAD_BYTES_MAX)
         };
-        if ahead.is_empty() {
-            return None;
+        let share = (SHARED_BYTES / habits.leading.max(1)).max(SHARE_BYTES_MIN);
+        let most = reach.min(share).max(FIRST_BYTES).min(self.bytes_max);
+        let mut ahead = Ahead::default();
+        if let Some(head) = habits.head.filter(is_header) {
+            ahead.range = rest_of(read, head, size).filter(|_| read.start == 0);
+        } else if let Some(lead) = self.lead(&stream, is_trusted).filter(|_| most > 0) {
+            ahead.range = refill(&stream, read, lead.min(most), size);
+            ahead.is_stream = true;
+        } else if stream.reads == 1 && is_trusted && self.is_remote {
+            let expected = previous
+                .map(|one| one.run())
+                .filter(|run| *run <= FIRST_BYTES);
+            ahead.range = expected.and_then(|run| rest_of(read, run, size));
         }
-        self.asked = ahead.end;
-        self.bytes = (self.bytes * 2).min(self.bytes_max);
-        Some(ahead)
+        stream.asked = ahead.range.map_or(stream.asked, |range| range.end);
+        self.streams.push(stream);
+        let leads = |one: &&Stream| one.lead() >= FIRST_BYTES / 2 && one.asked < size;
+        let leading = self.streams.iter().filter(leads).count() as u64;
+        habits.leading = habits.leading + leading - std::mem::replace(&mut self.leading, leading);
+        ahead
     }
+
+    /// Removes the stream that a read continues or begins, and adds the read to it.
+    fn take_stream(&mut self, read: FileRange, habits: &mut Habits) -> Stream {
+        let distances = self.streams.iter().map(|one| one.distance(read));
+        let nearest = (0..)
+            .zip(distances)
+            .filter_map(|(at, far)| Some((far?, at)))
+            .min();
+        let Some((_, at)) = nearest else {
+            if let Some(last) = self.streams.last_mut() {
+                habits.charge(last);
+            }
+            if self.streams.len() == STREAMS_MAX {
+                habits.charge(&mut self.streams.remove(0));
+            }
+            return Stream::of(read);
+        };
+        let mut stream = self.streams.remove(at);
+        habits.refund(&mut stream);
+        stream.absorb(Stream::of(read));
+        // Threads that read neighbouring parts become one stream.
+        let span = stream.span;
+        let is_reached = |one: &mut Stream| {
+            span.start < one.span.start && (one.span.start..=one.span.end).contains(&span.end)
+        };
+        for mut reached in self.streams.extract_if(.., is_reached) {
+            habits.refund(&mut reached);
+            stream.absorb(reached);
+        }
+        stream
+    }
+
+    /// Returns the bytes that a stream has earned to fetch ahead, if any.
+    fn lead(&self, stream: &Stream, is_trusted: bool) -> Option<u64> {
+        let run = stream.run();
+        let is_whole = stream.span.start == 0 && (!self.is_remote || self.size < LARGE_FILE_BYTES);
+        let is_stream = match self.is_remote {
+            _ if is_whole => run > 0,
+            true => run >= STREAM_BYTES_MIN,
+            false => run > 0 && stream.reads >= STREAM_READS_MIN,
+        };
+        let lead = match is_trusted || is_whole && stream.span.end <= FIRST_BYTES {
+            true => (run / RUN_PER_LEAD).max(FIRST_BYTES),
+            false => run / RUN_PER_LEAD_IN_DEBT,
+        };
+        (is_stream && lead >= FIRST_BYTES).then_some(lead)
+    }
+
+    /// Ends all streams, and records their use of the file.
+    pub(crate) fn close(&mut self) {
+        if self.streams.is_empty() {
+            return;
+        }
+        let mut habits = self.habits.lock();
+        self.streams
+            .drain(..)
+            .for_each(|mut one| habits.charge(&mut one));
+        habits.leading -= std::mem::take(&mut self.leading);
+        if self.start > 0 && self.size > HEAD_BYTES_MAX {
+            habits.head = (self.total <= HEAD_BYTES_MAX).then_some(self.start);
+        }
+    }
+}
+
+impl Drop for Window {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// The range that restores a stream's `lead`, if enough of it is used for a large request.
+fn refill(stream: &Stream, read: FileRange, lead: u64, size: u64) -> Option<FileRange> {
+    let start = stream.asked.max(read.start);
+    let end = stream.span.end.saturating_add(lead).min(size);
+    let is_due = stream.lead() <= lead - (lead / 2).min(REFILL_BYTES);
+    (is_due && start < end).then_some(FileRange { start, end })
 }
 
 /// The rest of a run of `bytes` that begins with `read`, if that saves a few more reads.
@@ -155,114 +244,5 @@ fn rest_of(read: FileRange, bytes: u64, size: u64) -> Option<FileRange> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    const MAX: u64 = 16 << 20;
-
-    proptest! {
-        #[test]
-        fn read_ahead_never_exceeds_its_limit(reads in prop::collection::vec((0u64..1 << 26, 1u64..1 << 20), 1..60)) {
-            let mut window = Window::new(MAX);
-            for (start, len) in reads {
-                let read = FileRange::of(start, len);
-                if let Some(ahead) = window.read(read, 1 << 26, u64::MAX) {
-                    prop_assert!(!ahead.is_empty());
-                    prop_assert!(ahead.end <= 1 << 26);
-                    prop_assert!(ahead.end <= window.next + MAX);
-                }
-            }
-        }
-
-        #[test]
-        fn a_stream_is_prefetched_completely_and_only_once(len in 4096u64..1 << 20) {
-            let size = 64 << 20;
-            let mut window = Window::new(MAX);
-            let (mut at, mut asked) = (0, 0);
-            while at < size {
-                let read = FileRange { start: at, end: (at + len).min(size) };
-                if let Some(ahead) = window.read(read, size, u64::MAX) {
-                    prop_assert_eq!(ahead.start, asked);
-                    asked = ahead.end;
-                }
-                prop_assert!(asked >= read.end);
-                at = read.end;
-            }
-            prop_assert_eq!(asked, size);
-        }
-    }
-
-    #[test]
-    fn across_a_network_a_run_fetches_ahead_at_most_its_own_length() {
-        let (mut window, start, mut asked) = (Window::new(MAX).across(true), 50 << 20, 0);
-        for run in (1..100).map(|reads| reads << 17) {
-            if let Some(ahead) = window.read(
-                FileRange::of(start + run - (1 << 17), 1 << 17),
-                1 << 30,
-                u64::MAX,
-            ) {
-                asked = ahead.end - start;
-                assert!(run > 1 << 20 && asked <= 2 * run, "{asked} after {run}");
-            }
-        }
-        assert!(asked > 16 << 20);
-    }
-
-    #[test]
-    fn across_a_network_the_header_of_a_large_file_fetches_nothing_ahead() {
-        let first = |is_remote, size| {
-            Window::new(MAX)
-                .across(is_remote)
-                .read(FileRange::of(0, 4096), size, u64::MAX)
-        };
-        assert_eq!(first(true, 1 << 30), None);
-        assert!(first(true, 4 << 20).is_some() && first(false, 1 << 30).is_some());
-    }
-
-    #[test]
-    fn a_header_predicts_the_next_until_a_reader_goes_on() {
-        let (size, mut head) = (3 << 20, None);
-        let mut fetched_by = |reads: u64| {
-            let mut window = Window::new(MAX);
-            window.expect(|| head);
-            let reads = (0..reads).map(|n| FileRange::of(n << 14, 1 << 14));
-            let ends = reads.map(|read| window.read(read, size, u64::MAX).unwrap_or(read).end);
-            let end = ends.max().unwrap();
-            head = window.lesson(size).unwrap();
-            end >> 14
-        };
-        assert_eq!(
-            [1, 1, 4, 1, 192, 1].map(&mut fetched_by),
-            [65, 1, 4, 4, 192, 65]
-        );
-    }
-
-    #[test]
-    fn across_a_network_a_seek_fetches_as_much_as_the_last_one_read() {
-        let mut window = Window::new(MAX).across(true);
-        let mut seek = |(mib, reads): (u64, u64)| {
-            let reads = (0..reads).map(|n| FileRange::of((mib << 20) + (n << 15), 1 << 15));
-            let ahead = reads.filter_map(|read| window.read(read, 1 << 30, u64::MAX));
-            ahead.map(|range| range.len() >> 15).sum::<u64>()
-        };
-        assert_eq!(
-            [(10, 16), (50, 16), (30, 1), (70, 1)].map(&mut seek),
-            [0, 15, 15, 0]
-        );
-    }
-
-    #[test]
-    fn jumps_fetch_nothing_ahead() {
-        let mut window = Window::new(MAX);
-        for start in [50 << 20, 20 << 20, 90 << 20] {
-            assert_eq!(
-                window.read(FileRange::of(start, 4096), 100 << 20, u64::MAX),
-                None
-            );
-            assert!(!window.is_sequential());
-        }
-        let ahead = window.read(FileRange::of((90 << 20) + 4096, 4096), 100 << 20, u64::MAX);
-        assert!(ahead.is_some());
-    }
-}
+#[path = "window_tests.rs"]
+mod tests;

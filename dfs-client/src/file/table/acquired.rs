@@ -84,8 +84,12 @@ impl Table {
             return;
         }
         let reach = core.minions.fetched_at_once().unwrap_or(u64::MAX);
-        let next = core.upcoming.lock().read(at, reach);
-        let head = *core.head_bytes.lock();
+        let (size, guesses) = (
+            file.size(),
+            core.master.is_distant() && !core.minions.is_congested(),
+        );
+        let next = core.upcoming.lock().read((at, size), reach, guesses);
+        let head = core.habits.lock().head;
         let units = next.into_iter().filter_map(|(inode, bytes)| {
             let head = head.filter(|_| bytes > HEAD_BYTES_MAX);
             let start = FileRange::of(0, head.unwrap_or(bytes));
