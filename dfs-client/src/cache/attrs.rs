@@ -7,6 +7,9 @@
 //! The predicted result of a deferred change outranks all replies until its batch is applied.
 
 mod hot;
+mod pages;
+
+pub(crate) use pages::Reopened;
 
 use super::{
     accesses::Accesses, evicted::Evicted, names::Names, recalls::Recalls, reused::ReusedIds,
@@ -65,15 +68,6 @@ struct Named {
     at: Duration,
 }
 
-/// The validity of the kernel's cache at an open.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Reopened {
-    /// Cached pages are valid.
-    pub(crate) keep_pages: bool,
-    /// Size or data version differs from the cached attributes.
-    pub(crate) moved: bool,
-}
-
 /// The cache of attributes and names.
 #[derive(Debug)]
 pub(crate) struct Attrs {
@@ -94,6 +88,8 @@ pub(crate) struct Attrs {
     pub(crate) shared_memory: SharedMemory,
     pub(crate) reused: ReusedIds,
     inodes: Mutex<LruCache<InodeId, Known>>,
+    /// Locked after `inodes`.
+    fingerprints: Mutex<pages::Fingerprints>,
     names: Mutex<Names<Named>>,
     /// Locked after `names`.
     evicted: Mutex<Evicted>,
@@ -118,6 +114,7 @@ impl Attrs {
             reused: ReusedIds::default(),
             shared_memory: SharedMemory::new(),
             inodes: Mutex::new(LruCache::new(INODES_MAX)),
+            fingerprints: Mutex::default(),
             names: Mutex::new(Names::new(NAMES_MAX)),
             evicted: Mutex::default(),
         }
@@ -367,74 +364,18 @@ impl Attrs {
             stamp,
             at: now,
             born: (source.deferred == 0).then_some(attr.btime),
-            pages: None,
+            pages: self.fingerprints.lock().take(attr),
             parent: None,
             granted: Vec::new(),
         };
         self.accesses.learn(attr, None);
         let gone = inodes.push(attr.inode, known);
-        drop(inodes);
-        if let Some((gone, _)) = gone.filter(|(gone, _)| *gone != attr.inode) {
+        if let Some((gone, evicted)) = gone.filter(|(gone, _)| *gone != attr.inode) {
+            self.fingerprints.lock().add(&evicted);
+            drop(inodes);
             self.cache_holder.forget_attributes(gone);
         }
         None
-    }
-
-    /// Caches the attributes after a local commit based on data version `base`. Valid pages stay
-    /// valid, because the kernel has seen the same writes.
-    pub(crate) fn learn_own(&self, attr: &Attr, base: u64, source: Source, now: Duration) {
-        self.learn(attr, source, now);
-        let mut inodes = self.inodes.lock();
-        if let Some(known) = inodes.get_mut(&attr.inode) {
-            let only_ours = attr.data_version == base + 1 || attr.data_version == base;
-            if known.pages == Some(base) && only_ours {
-                known.pages = Some(attr.data_version);
-            }
-        }
-    }
-
-    /// Caches a file's attributes at open, and checks the kernel's cache against them.
-    pub(crate) fn open(&self, attr: &Attr, source: Source, now: Duration) -> Reopened {
-        let before = {
-            let inodes = self.inodes.lock();
-            let known = inodes.peek(&attr.inode);
-            known.map(|k| (k.attr.data_version, k.attr.size, k.pages))
-        };
-        let reopened = Reopened {
-            keep_pages: before.is_some_and(|(_, _, pages)| pages == Some(attr.data_version)),
-            moved: before
-                .is_none_or(|(version, size, _)| (version, size) != (attr.data_version, attr.size)),
-        };
-        if !reopened.keep_pages {
-            self.cache_holder.begins_anew(attr.inode);
-        }
-        self.open_anew(attr, source, now);
-        reopened
-    }
-
-    /// Caches the attributes at open of a file that is new, or whose pages are about to be
-    /// invalidated.
-    pub(crate) fn open_anew(&self, attr: &Attr, source: Source, now: Duration) {
-        self.learn(attr, source, now);
-        if let Some(known) = self.inodes.lock().get_mut(&attr.inode) {
-            known.pages = Some(attr.data_version);
-        }
-    }
-
-    /// Like [`Attrs::open`], for a file that is held and leased, and thus unchanged. Returns `None`
-    /// without a lease.
-    pub(crate) fn reopen(&self, inode: InodeId, now: Duration) -> Option<Reopened> {
-        let mut inodes = self.inodes.lock();
-        let known = inodes.get_mut(&inode)?;
-        self.left(known.stamp, known.at, now)?;
-        let version = Some(known.attr.data_version);
-        let keep_pages = known.pages == version;
-        if !keep_pages {
-            self.cache_holder.begins_anew(inode);
-            known.pages = version;
-        }
-        let moved = false;
-        Some(Reopened { keep_pages, moved })
     }
 
     /// Resolves a name, and returns how long the cache holder may use it. Returns `None` on a miss; the inner
@@ -520,20 +461,6 @@ impl Attrs {
                 },
                 at,
             );
-        }
-    }
-
-    /// Marks the kernel's pages as stale, so that the next open drops them.
-    pub(crate) fn doubt_pages(&self, inode: InodeId) {
-        if let Some(known) = self.inodes.lock().peek_mut(&inode) {
-            known.pages = None;
-        }
-    }
-
-    /// Like [`Attrs::doubt_pages`], for all inodes.
-    pub(crate) fn doubt_all_pages(&self) {
-        for (_, known) in self.inodes.lock().iter_mut() {
-            known.pages = None;
         }
     }
 

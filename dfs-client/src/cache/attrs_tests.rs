@@ -187,3 +187,31 @@ fn old_names_are_dropped_unless_a_late_change_may_need_them() {
     recalls[0].names.sort();
     assert_eq!(recalls[0].names, [2, 3, 4].map(name));
 }
+
+#[test]
+fn pages_outlast_the_eviction_of_their_file_unless_it_changes_or_they_are_doubted() {
+    let (lease, cache) = leased();
+    let file = |number, version| Attr {
+        inode: InodeId(number),
+        ..attr(version, 10)
+    };
+    for number in 1..=4 {
+        cache.open(&file(number, 1), source(&lease, 1), SECOND);
+    }
+    for number in 0..INODES_MAX.get() as u64 {
+        cache.learn(&file(100 + number, 1), source(&lease, 1), SECOND);
+    }
+    assert_eq!(cache.old_attr(InodeId(4)), None);
+    let keeps = |number, version| {
+        cache.learn(&file(number, version), source(&lease, 2), SECOND);
+        let reopened = cache.open(&file(number, version), source(&lease, 2), SECOND);
+        reopened.keep_pages
+    };
+    cache.doubt_pages(InodeId(3));
+    assert_eq!(
+        [keeps(1, 1), keeps(2, 2), keeps(3, 1)],
+        [true, false, false]
+    );
+    cache.doubt_all_pages();
+    assert!(!keeps(4, 1));
+}

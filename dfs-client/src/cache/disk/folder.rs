@@ -21,8 +21,7 @@ use std::{
 const HEADER_BYTES: u64 = 12;
 const RECORD_BYTES_MAX: u32 = 128 << 10;
 
-/// The limits of memory: the files, and the indexed records.
-const FILES_MAX: usize = 1 << 19;
+/// The most records whose positions stay in memory.
 const RECORDS_MAX: usize = 1 << 18;
 
 /// The cache leaves a tenth of its disk free, or this much.
@@ -252,7 +251,7 @@ impl Folder {
                     .elapsed()
                     .ok()
             };
-            if self.bytes <= bytes && self.files.len() < FILES_MAX && age() < Some(UNUSED_MAX) {
+            if self.bytes <= bytes && age() < Some(UNUSED_MAX) {
                 break;
             }
             self.remove(block)?;
