@@ -1,4 +1,4 @@
-//! [`Dfs`], the client's entry point: attributes, open and statfs.
+//! [`Dfs`], the client's entry point: its start and end, and attributes.
 
 mod activity;
 pub(crate) mod cache_grant;
@@ -9,6 +9,7 @@ mod lifecycle;
 mod listing;
 pub(crate) mod locks;
 pub(crate) mod names;
+pub(crate) mod open;
 mod outage;
 mod past;
 mod reset;
@@ -20,13 +21,7 @@ use crate::{
     cache::{DiskCache, relatime},
     cache_holder::CacheHolder,
     error::Error,
-    file::{
-        File, acquire,
-        core::Core,
-        draft,
-        table::{Opening, Table},
-    },
-    fs::handle::OpenFile,
+    file::{acquire, core::Core, draft, table::Table},
     link::{Reply, Session, Source, Wait},
     settings::Settings,
     tasks,
@@ -36,13 +31,9 @@ use dfs_proto::{
     attr::{Attr, FileKind, SetAttr},
     change::{Access, Change, Changed},
     error::FsError,
-    extent::FileRange,
     id::InodeId,
-    session::{
-        acquire::Intent,
-        watch::{Notices, Watch},
-    },
-    view::{Space, View},
+    session::watch::{Notices, Watch},
+    view::Space,
     wire::Keyring,
 };
 use parking_lot::Mutex;
@@ -53,7 +44,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum time spent ending the session at the master. Otherwise the session expires.
@@ -61,29 +52,6 @@ const GOODBYE_WAIT: Duration = Duration::from_secs(2);
 
 /// The shorter wait after a link failure: enough to reconnect to a master that has restarted.
 const GOODBYE_RECONNECT: Duration = Duration::from_millis(400);
-
-/// How a file is opened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct OpenHow {
-    /// Truncate to zero atomically with the open (O_TRUNC).
-    pub truncate: bool,
-    /// Clear the set-user-id and set-group-id bits if truncation requires it.
-    pub kill_privileges: bool,
-}
-
-/// The result of opening a file.
-#[derive(Debug, Clone)]
-pub struct Opened {
-    /// The handle.
-    pub file: Arc<OpenFile>,
-    /// The attributes at the moment of opening.
-    pub attr: Attr,
-    /// Only this client has changed the content since its last open, so cached pages are valid.
-    pub keep_cache: bool,
-    /// Size or version differs from the last returned attributes. The caller must invalidate those
-    /// before completing the open.
-    pub attrs_changed: bool,
-}
 
 /// A file system. Clones share everything; the session ends with [`Dfs::shutdown`], or expires.
 #[derive(Clone)]
@@ -360,149 +328,10 @@ impl Dfs {
         self.core.master.change(&session, change).await
     }
 
-    /// Opens a file.
-    pub async fn open(&self, inode: InodeId, how: OpenHow) -> Result<Opened, Error> {
-        if self.table.get(inode).is_none() {
-            Box::pin(acquire::before_open(&self.core, &self.table, inode)).await;
-        }
-        let (held, reopened) = match self.hold(inode).await? {
-            Ok((file, seen)) => {
-                if file.is_unused.swap(false, Ordering::Relaxed) {
-                    self.core.demand.lock().of(Intent::Read).used(self.now());
-                }
-                let handle = self.handle((file.clone(), seen));
-                file.delivered().await?;
-                let as_it_was = !how.truncate && file.is_leased();
-                let reopen = || self.core.attrs.reopen(inode, self.now());
-                let reopened = match as_it_was.then(reopen).flatten() {
-                    Some(reopened) => reopened,
-                    None => {
-                        let (view, source) = self.view_again(&file, how).await?;
-                        self.core.attrs.open(&view.attr, source, self.now())
-                    }
-                };
-                (handle, reopened)
-            }
-            Err(_opening) => {
-                let change = Change::Open {
-                    inode,
-                    truncate: how.truncate,
-                    kill_privileges: how.kill_privileges,
-                };
-                let session = self.core.master.session().await?;
-                let reply = self.core.master.change(&session, change).await?;
-                let Reply {
-                    source,
-                    writes,
-                    answer,
-                } = reply;
-                let Changed::Opened(view) = answer else {
-                    return Err(Error::Unfitting("to Open".to_owned()));
-                };
-                let reopened = self.core.attrs.open(&view.attr, source, self.now());
-                let held = self.table.add(&self.core, &session, view, source.index);
-                held.0.note_claim(source, writes);
-                if how.truncate {
-                    held.0.note_truncated(source.index);
-                }
-                (self.fresh_handle(held)?, reopened)
-            }
-        };
-        if how.truncate {
-            self.core.master.lost.forget(inode);
-        }
-        let attr = held.attr();
-        // Without a lease, another client's write would not invalidate the pages.
-        let keep_cache = reopened.keep_pages && held.file.is_leased();
-        held.file.note_open(keep_cache);
-        Ok(Opened {
-            file: held,
-            attr,
-            keep_cache,
-            attrs_changed: reopened.moved,
-        })
-    }
-
-    /// A handle that only keeps a file alive, if the session holds the file already. Never waits.
-    pub fn try_pin(&self, inode: InodeId) -> Option<Arc<OpenFile>> {
-        let held = self.table.try_hold(inode)?;
-        Some(self.handle(held))
-    }
-
-    /// A handle that only keeps a file alive. Unlike [`Dfs::open`], it does not validate cached pages.
-    /// It is refused for a closed file whose changes cannot be delivered.
-    pub async fn pin(&self, inode: InodeId) -> Result<Arc<OpenFile>, Error> {
-        let held = tokio::select! {
-            biased;
-            () = self.core.master.backlog.until_stalled_with(inode) => {
-                let refusal = || FsError::Unavailable("the file's changes are unsent".to_owned());
-                return Ok(self.try_pin(inode).ok_or_else(refusal)?);
-            }
-            held = self.hold(inode) => held?,
-        };
-        let _opening = match held {
-            Ok(held) => return Ok(self.handle(held)),
-            Err(opening) => opening,
-        };
-        let change = Change::Open {
-            inode,
-            truncate: false,
-            kill_privileges: false,
-        };
-        let session = self.core.master.session().await?;
-        let Reply { source, answer, .. } = self.core.master.change(&session, change).await?;
-        let Changed::Opened(view) = answer else {
-            return Err(Error::Unfitting("to Open".to_owned()));
-        };
-        self.fresh_handle(self.table.add(&self.core, &session, view, source.index))
-    }
-
     /// Panics if an open file is in a wrong stage. Only for tests that run the client on one thread.
     #[doc(hidden)]
     pub fn check_open_files(&self) {
         self.table.check();
-    }
-
-    /// [`Table::hold`] with a deadline.
-    async fn hold(&self, inode: InodeId) -> Result<Result<(Arc<File>, u64), Opening>, Error> {
-        self.core.master.follow_backlog(&[inode]).await?;
-        let until = Instant::now() + self.core.settings.operation_timeout;
-        let held = timeout_at(until, self.table.hold(inode)).await;
-        held.map_err(|_| Error::TimedOut {
-            waited_for: format!("inode {inode}: a concurrent open or close"),
-            after: self.core.settings.operation_timeout,
-        })
-    }
-
-    fn handle(&self, held: (Arc<File>, u64)) -> Arc<OpenFile> {
-        OpenFile::new(
-            self.core.clone(),
-            self.table.clone(),
-            held,
-            self.core.number(),
-        )
-    }
-
-    /// Like [`Dfs::handle`], for a newly opened file. Fails like any change if the session has
-    /// ended since. The move to the next session may already have missed this file.
-    pub(crate) fn fresh_handle(&self, held: (Arc<File>, u64)) -> Result<Arc<OpenFile>, Error> {
-        let file = held.0.clone();
-        let handle = self.handle(held);
-        match file.is_between_sessions() {
-            true => Err(Error::SessionLost),
-            false => Ok(handle),
-        }
-    }
-
-    async fn view_again(&self, file: &Arc<File>, how: OpenHow) -> Result<(View, Source), Error> {
-        if how.truncate {
-            return file.open_truncated(how.kill_privileges).await;
-        }
-        let inode = file.inode;
-        let Reply { source, answer, .. } =
-            self.core.master.view(inode, FileRange::default()).await?;
-        file.learn(answer.clone(), source.index);
-        Ok((answer, source))
     }
 
     /// Edits the client's subscription, and returns other clients' changes. `None` ends the subscription.

@@ -25,13 +25,14 @@ pub use dfs_proto::wire::Keyring;
 pub use error::{Error, HandoverError};
 pub use file::{PastFile, Seek, Waiting};
 pub use fs::{
-    Dfs, OpenHow, Opened,
+    Dfs,
     cache_grant::{CacheGrant, FoundAcl, Kept, absence},
     directory::DirectoryHandle,
     handle::OpenFile,
     handover::Handover,
     locks::Locked,
     names::stalls::Naming,
+    open::{OpenHow, Opened},
     succession::{Resumed, Successor},
 };
 

@@ -6,6 +6,7 @@
 pub(crate) mod late;
 mod probes;
 pub(crate) mod resume;
+mod revalidate;
 pub(crate) mod save;
 mod send;
 mod window;
@@ -27,7 +28,7 @@ use dfs_proto::{
     id::InodeId,
     session::{BadReplica, Event, Events, FLUSH_PROGRESSES, Recall},
 };
-use futures::future::{BoxFuture, FutureExt, join, join_all};
+use futures::future::{BoxFuture, FutureExt, join, join_all, join3};
 use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, atomic::Ordering},
@@ -273,16 +274,6 @@ fn note_rewrites(core: &Core, events: &[Event]) {
     }
 }
 
-fn everything_of(inode: InodeId) -> Recall {
-    Recall {
-        inode,
-        names: Vec::new(),
-        whole: false,
-        content: true,
-        writes: None,
-    }
-}
-
 /// Processes events. Returns only when all invalidations are complete, because the next poll
 /// acknowledges them.
 async fn handle_events(
@@ -308,7 +299,7 @@ async fn handle_events(
             Event::ForgetAll => {
                 core.grants.recall();
                 all = true;
-                recalls.extend(table.all().iter().map(|file| everything_of(file.inode)));
+                recalls.extend(revalidate::recalls_of_all(core, table).await);
             }
         }
     }
@@ -335,6 +326,8 @@ async fn handle_events(
     let changed = recalls.iter().filter(|recall| recall.content);
     let changed: Vec<InodeId> = changed.map(|recall| recall.inode).collect();
     let forgotten = core.recalled(recalls, &with_bytes);
+    let recalled = HashSet::<InodeId>::from_iter(recalled);
+    let logged = table.log_recalled_opens(|inode| all || recalled.contains(&inode));
     // An open in between has treated the file's pages as valid.
     for file in changed.into_iter().filter_map(|inode| table.get(inode)) {
         file.begin_recall(true);
@@ -345,7 +338,7 @@ async fn handle_events(
     }
     let files = file_recalls.values();
     let files = files.map(|one| one.file.give_up(one.changes, one.lease));
-    join(forgotten, unconstrained(join_all(files))).await;
+    join3(forgotten, logged, unconstrained(join_all(files))).await;
     if file_recalls.len() >= BULK_RECALLS_MIN {
         table.awaited.notify_one();
     }
@@ -448,6 +441,7 @@ async fn age(core: Arc<Core>, table: Arc<Table>) {
         let age = tokio::select! {
                     _ = tick.tick() => {
         starved::park(&core, || table.all());
+        table.log_lasting_opens(&core);
         DIRTY_AGE
         }
                     () = core.pressed.notified() => Duration::ZERO,

@@ -5,7 +5,7 @@ use super::{
     tree::{Directory, Draft, Inode, Source, Stat, Update, draft_name, unless},
 };
 use bytes::Bytes;
-use dfs_client::{OpenFile, OpenHow, Seek};
+use dfs_client::{OpenFile, Seek};
 use dfs_proto::{
     attr::{AclKind, Attr, FileKind, SetAttr, SetTime},
     change::{Make, RenameMode, XattrMode},
@@ -252,7 +252,7 @@ impl Directory for Remote {
         let open = |attr: Attr| {
             at.wait(async {
                 loop {
-                    match at.dfs.open(attr.inode, OpenHow::default()).await {
+                    match at.dfs.open_to_read(attr.inode).await {
                         // A pause has ended the session during this open, which changes nothing.
                         Err(dfs_client::Error::SessionLost) => {}
                         opened => return opened,

@@ -22,6 +22,9 @@ const INODES_MIN: u32 = 32;
 const DEBTS: (i64, i64) = (8, 128);
 /// The uses with which an acquisition has paid off.
 const USES_MIN: u32 = 8;
+/// The previewed inodes that one use justifies, and the unjustified ones that end the credit for a network.
+const PREVIEWED_PER_USE: u32 = 16;
+const UNUSED_MAX: u32 = 256;
 /// Misses in so many directories reveal a walk over a tree.
 const WALK_DIRECTORIES: usize = 4;
 /// The pause after which a program starts without credit.
@@ -34,6 +37,8 @@ pub(crate) struct Demand {
     /// The debt of the last setback, and the uses since then.
     debt: i64,
     uses: u32,
+    /// The previewed inodes that no use has justified.
+    unused: u32,
     active: Duration,
     /// The last directories with a miss, newest first.
     directories: Vec<InodeId>,
@@ -68,11 +73,14 @@ impl Demand {
     pub(crate) fn used(&mut self, now: Duration) {
         self.earn(USE_CREDIT, now);
         self.uses = self.uses.saturating_add(1);
+        self.unused = self.unused.saturating_sub(PREVIEWED_PER_USE);
     }
 
-    /// Adds the cost of a round trip across a network, before [`Demand::missed`]. Contention ends this credit.
+    /// Adds the cost of a round trip across a network, before [`Demand::missed`]. Contention and
+    /// useless previews end this credit.
     pub(crate) fn waited(&mut self, now: Duration) {
-        self.earn(if self.debt == 0 { NETWORK_CREDIT } else { 0 }, now);
+        let pays = self.debt == 0 && self.unused < UNUSED_MAX;
+        self.earn(if pays { NETWORK_CREDIT } else { 0 }, now);
     }
 
     /// Counts a miss. If an acquisition is due, returns its size, and for a walk the previous
@@ -99,6 +107,12 @@ impl Demand {
             0 => self.contended(),
             _ => self.credit -= REQUEST_COST + i64::from(inodes),
         }
+    }
+
+    /// Pays for a preview of `sent` inodes, of which the client knew all but the `new` ones.
+    pub(crate) fn previewed(&mut self, sent: u32, new: u32) {
+        self.unused = (self.unused + sent).min(2 * UNUSED_MAX);
+        self.acquired(new);
     }
 
     /// Backs off, because another client uses the same inodes. The debt doubles while that recurs soon.
@@ -153,6 +167,20 @@ mod tests {
         };
         let misses = [8, 7, 0, 0, 0, 0, 0, 8].map(&mut misses_after);
         assert_eq!(misses, [8, 12, 16, 24, 40, 72, 72, 8].map(Some));
+    }
+
+    #[test]
+    fn previews_across_a_network_become_rare_if_only_the_missed_file_is_used() {
+        let (mut demand, mut sent) = (Demand::default(), 0);
+        for _ in 0..10_000 {
+            demand.waited(Duration::ZERO);
+            if let Some((most, _)) = demand.missed(InodeId(5), Duration::ZERO) {
+                demand.previewed(most, most);
+                demand.used(Duration::ZERO);
+                sent += most;
+            }
+        }
+        assert!(sent < 20_000, "{sent}");
     }
 
     #[test]

@@ -18,9 +18,9 @@ pub(crate) mod shared_memory;
 mod tag;
 
 pub(crate) use accesses::relatime;
-pub(crate) use attrs::Attrs;
 #[cfg(test)]
 pub(crate) use attrs::tests::attr;
+pub(crate) use attrs::{Attrs, Reopened};
 pub(crate) use demand::Demands;
 pub(crate) use disk::DiskCache;
 pub(crate) use layout::{Extents, Part};

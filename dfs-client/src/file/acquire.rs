@@ -16,6 +16,7 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
     session::acquire::{Acquired, Acquisition, Intent},
+    view::View,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -26,10 +27,21 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 /// A directory, and perhaps an entry of it.
 type Place = (InodeId, Option<Name>);
 
-/// Reports an open of a file that the session does not hold.
-pub(crate) async fn before_open(core: &Arc<Core>, table: &Arc<Table>, inode: InodeId) {
+/// Reports an open of a file that the session does not hold. A program that `reads_only` needs no open files.
+pub(crate) async fn before_open(
+    core: &Arc<Core>,
+    table: &Arc<Table>,
+    inode: InodeId,
+    reads_only: bool,
+) {
     if let Some((directory, name)) = core.attrs.place(inode) {
-        missed(core, table, Intent::Read, (directory, Some(name))).await;
+        missed(
+            core,
+            table,
+            (Intent::Read, reads_only),
+            (directory, Some(name)),
+        )
+        .await;
     }
 }
 
@@ -72,9 +84,9 @@ pub(crate) async fn before_change(core: &Arc<Core>, table: &Arc<Table>, change: 
     let Some(first) = first_lacking() else {
         return;
     };
-    missed(core, table, Intent::Change, first.clone()).await;
+    missed(core, table, (Intent::Change, false), first.clone()).await;
     if let Some(second) = first_lacking().filter(|second| second.0 != first.0) {
-        missed(core, table, Intent::Change, second).await;
+        missed(core, table, (Intent::Change, false), second).await;
     }
 }
 
@@ -94,7 +106,12 @@ pub(crate) fn yield_to_visitor(
     });
 }
 
-async fn missed(core: &Arc<Core>, table: &Arc<Table>, intent: Intent, (directory, name): Place) {
+async fn missed(
+    core: &Arc<Core>,
+    table: &Arc<Table>,
+    (intent, previews): (Intent, bool),
+    (directory, name): Place,
+) {
     let (master, now) = (&core.master, core.now());
     let Some(session) = master
         .live_session()
@@ -125,6 +142,9 @@ async fn missed(core: &Arc<Core>, table: &Arc<Table>, intent: Intent, (directory
         .stopped
         .clone()
         .run_until_cancelled_owned(async move {
+            if previews && preview(&shared, &table, &session, &request).await.is_some() {
+                return;
+            }
             let acquired = acquire(&shared, &table, &session, &request).await;
             tracing::debug!(?request, ?acquired, "acquisition");
             shared
@@ -135,6 +155,42 @@ async fn missed(core: &Arc<Core>, table: &Arc<Table>, intent: Intent, (directory
             drop(only_one);
         });
     let _ = timeout(WAIT_MAX, task::spawn_on(&core.runtime, acquiring)).await;
+}
+
+/// Caches the layouts of files without opening them. Returns `None` if the master cannot do that.
+async fn preview(
+    core: &Arc<Core>,
+    table: &Table,
+    session: &Arc<Session>,
+    request: &Acquisition,
+) -> Option<()> {
+    let master = &core.master;
+    master.drain(session, Some(request.directory)).await.ok()?;
+    let Reply { source, answer, .. } = master.preview(request).await?;
+    // Unsent changes build on the cached state (W8).
+    let is_usable = source.stamp.is_some_and(|stamp| master.lease.keeps(stamp))
+        && !master.backlog.is_pending()
+        && !session.ended.is_cancelled();
+    let (mut sent, mut count) = (0, 0);
+    for mut item in answer.into_iter().filter(|item| item.leased && is_usable) {
+        cache(core, &item, source);
+        let (content, inode) = (item.content.take(), item.attr.inode);
+        let is_held = item.is_open || session.window.lock().leases.holds(inode);
+        if let Some(file) = table.get(inode) {
+            file.heard(&item.attr, source);
+        } else if let Some(content) = content.filter(|_| !is_held) {
+            let attr = item.attr;
+            count +=
+                u32::from(table.add_previewed(core, session, View { attr, content }, source.index));
+        } else {
+            count += 1;
+        }
+        sent += 1;
+    }
+    tracing::debug!(?request, sent, count, "preview");
+    core.demand.lock().of(Intent::Read).previewed(sent, count);
+    table.released.notify_one();
+    Some(())
 }
 
 /// Returns the number of inodes that the master has leased as requested.

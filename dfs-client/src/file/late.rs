@@ -129,6 +129,7 @@ impl File {
             }
             self.locks.move_to(session.id);
         }
+        state.row.note_logged();
         let was_collected = std::mem::take(&mut state.is_collected);
         state.lease.end();
         (state.committed.index, state.committed.stale) = (0, true);

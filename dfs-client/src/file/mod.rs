@@ -18,6 +18,7 @@ mod lease;
 mod load;
 mod locks;
 mod merge;
+mod open;
 mod past;
 pub(crate) mod predict;
 pub(crate) mod progress;

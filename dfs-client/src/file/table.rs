@@ -3,6 +3,8 @@
 //! An idle file stays open for a while if it is leased. Reopening it then needs no request and
 //! reuses its cached content.
 //!
+//! A file that is only read may not be open at the master at all; see `unlogged`.
+//!
 //! A file that mounts lock or write in turns stays open briefly even without a lease.
 //!
 //! `stages` makes the decisions. This file supplies the facts, and sends the closes.
@@ -10,12 +12,13 @@
 mod acquired;
 pub(crate) mod journals;
 mod stages;
+mod unlogged;
 
 pub(crate) use acquired::scan_interval;
 
 use crate::{
     error::Error,
-    file::{File, core::Core},
+    file::{File, core::Core, state::OpenRow},
     link::Session,
 };
 use dfs_host::task;
@@ -51,6 +54,8 @@ const LIMITS: Limits = Limits {
 #[derive(Default)]
 pub(crate) struct Table {
     files: Mutex<Stages<Arc<File>>>,
+    /// Locked before the state of a file, and never with `files`.
+    unlogged: Mutex<unlogged::Unlogged>,
     /// Files that have lost their locks. Their handles outlive their entries in `files`.
     unlocked: Mutex<Vec<Weak<File>>>,
     /// Held during a pass of lease renewals.
@@ -133,9 +138,9 @@ impl Table {
         add_handle(&mut self.files.lock(), inode)
     }
 
-    /// Returns a rename's right to open a file that is neither held nor in a request.
-    pub(crate) fn try_begin_rename(self: &Arc<Self>, inode: InodeId) -> Option<Opening> {
-        let is_free = self.files.lock().begin_rename(inode);
+    /// Returns the right to add a file that is neither held nor in a request, for a rename or a view.
+    pub(crate) fn try_begin_attempt(self: &Arc<Self>, inode: InodeId) -> Option<Opening> {
+        let is_free = self.files.lock().begin_attempt(inode);
         is_free.then(|| Opening {
             table: self.clone(),
             inode,
@@ -150,9 +155,22 @@ impl Table {
         view: View,
         index: u64,
     ) -> (Arc<File>, u64) {
+        self.add_with((core, session), view, index, OpenRow::default())
+    }
+
+    fn add_with(
+        &self,
+        (core, session): (&Arc<Core>, &Arc<Session>),
+        view: View,
+        index: u64,
+        row: OpenRow,
+    ) -> (Arc<File>, u64) {
         let mut files = self.files.lock();
         let inode = view.attr.inode;
         if let Some(held) = add_handle(&mut files, inode) {
+            if row.is_logged() {
+                held.0.state.lock().row.note_logged();
+            }
             held.0.learn(view, index);
             return held;
         }
@@ -160,6 +178,7 @@ impl Table {
             lost.lose();
         }
         let file = Arc::new(File::new(core.clone(), session.clone(), view, index));
+        file.state.lock().row = row;
         let seen = file.hold();
         files.insert(inode, file.clone());
         (file, seen)
@@ -297,6 +316,7 @@ fn review(core: &Core, file: &File) -> Need {
     file.give_back_stream();
     // The last close releases all locks, even if their unlock failed.
     match is_worth_keeping(core, file.inode) && !file.locks.ever() {
+        true if !file.state.lock().row.may_exist() => Need::Distant,
         true if file.is_unused.load(Ordering::Relaxed) => Need::Expected,
         // No reader waits for a file without a write lease.
         true if core.master.is_distant() && !file.state.lock().lease.is_usable() => Need::Distant,
@@ -320,6 +340,7 @@ fn is_used_in_turns(core: &Core, file: &File) -> bool {
             .is_some_and(|attr| attr.links > 0)
     };
     file.is_contended.load(Ordering::Relaxed)
+        && file.is_logged()
         && file.locks.are_released()
         && file.check_lost().is_ok()
         && !core.is_leaving()
@@ -328,7 +349,7 @@ fn is_used_in_turns(core: &Core, file: &File) -> bool {
 
 async fn close(core: &Core, gone: &[Arc<File>]) -> Result<(), Error> {
     let mut by_session: HashMap<u64, (Arc<Session>, Vec<InodeId>)> = HashMap::new();
-    for file in gone {
+    for file in gone.iter().filter(|file| file.state.lock().row.may_exist()) {
         let session = file.session();
         let list = by_session.entry(session.id.0);
         let (_, inodes) = list.or_insert_with(|| (session, Vec::new()));

@@ -51,6 +51,8 @@ impl Dfs {
 
     async fn sync_for_handover(self) -> Result<(), Error> {
         let core = &self.core;
+        // Other clients may stop waiting for a successor that is slow to start.
+        self.table.before_removal().await?;
         let files = self.table.all().into_iter().filter(|file| file.is_unsent());
         // The journal has the errors of these flushes.
         join_all(files.map(|file| async move { file.flush().await })).await;

@@ -82,6 +82,7 @@ impl OpenFile {
         if let Some(locked) = self.lock_here(wish) {
             return locked;
         }
+        self.file.log_open().await?;
         self.send_dirty().await;
         let (attr, source) = self.file.lock(self.number(), wish).await?;
         if self.is_released() {

@@ -376,6 +376,7 @@ impl Dfs {
             return Ok(attr);
         }
         self.release_entry(parent, name);
+        let _removal = Box::pin(self.table.before_removal()).await?;
         if let Some(attr) = Box::pin(self.remove_unsent((parent, name), &change)).await? {
             return Ok(attr);
         }

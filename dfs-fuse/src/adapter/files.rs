@@ -14,7 +14,7 @@ use crate::{
     retries,
 };
 use bytes::Bytes;
-use dfs_client::{Error, Naming, OpenFile, OpenHow, Opened, Seek, Waiting};
+use dfs_client::{Dfs, Error, Naming, OpenFile, OpenHow, Opened, Seek, Waiting};
 use dfs_proto::{change::Caller, error::FsError, extent::FileRange, id::InodeId, name::Name};
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyCreate, ReplyData,
@@ -169,7 +169,7 @@ impl Adapter {
             }
             squash.check(asked.inode, Need::Open(how_opened)).await?;
             clear_set_group(outsider.flatten()).await?;
-            let opened = dfs.open(asked.inode, how).await?;
+            let opened = open(&dfs, asked.inode, writes.then_some(how)).await?;
             let keeps = revalidate_on_open(&invalidator, &opened).await;
             // No request announces a read from the page cache.
             let reads = counted && how_opened & libc::O_ACCMODE != libc::O_WRONLY;
@@ -527,6 +527,14 @@ impl Adapter {
                 Some(at) => reply.offset(i64::try_from(at).unwrap_or(i64::MAX)),
                 None => reply.error(Errno::ENXIO),
             });
+    }
+}
+
+/// Opens a file for writing, or else only for reading.
+async fn open(dfs: &Dfs, inode: InodeId, writing: Option<OpenHow>) -> Result<Opened, Error> {
+    match writing {
+        Some(how) => dfs.open(inode, how).await,
+        None => dfs.open_to_read(inode).await,
     }
 }
 

@@ -35,6 +35,7 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
         | Call::Getxattr { session, .. }
         | Call::Listxattr { session, .. }
         | Call::Survey { session, .. }
+        | Call::Preview { session, .. }
         | Call::Past { session, .. }
             if leader.sessions.table.lock().checks_replies(*session) =>
         {
@@ -49,6 +50,7 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
                         | To::Getxattr(Ok(_))
                         | To::Listxattr(Ok(_))
                         | To::Survey(Ok(_))
+                        | To::Preview(Ok(_))
                         | To::Past(Ok(_))
                 )
             })
@@ -63,6 +65,7 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
                     | To::RenameAndOpen(Ok(_))
                     | To::Batch(Ok(_))
                     | To::Acquire(Ok(_))
+                    | To::Hold(Ok(_))
             )
         }),
     }

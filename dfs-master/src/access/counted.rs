@@ -13,7 +13,10 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         }
         Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
         Asked::Late { session, .. } => (*session, Verb::Batch),
-        Asked::Acquire { ticket, .. } => (ticket.session, Verb::Acquire),
+        Asked::Acquire { ticket, .. } | Asked::Hold { ticket, .. } => {
+            (ticket.session, Verb::Acquire)
+        }
+        Asked::Preview { session, .. } => (*session, Verb::Acquire),
         Asked::Survey { session, .. } => (*session, Verb::Survey),
         Asked::Distances { session, .. }
         | Asked::EpochTimes { session }
@@ -26,9 +29,9 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::Committed { session, .. } => (*session, Verb::Committed),
         Asked::Lookup { session, .. } => (*session, Verb::Lookup),
         Asked::Parent { session, .. } => (*session, Verb::Parent),
-        Asked::Getattr { session, .. } | Asked::Holdings { session, .. } => {
-            (*session, Verb::Getattr)
-        }
+        Asked::Getattr { session, .. }
+        | Asked::Holdings { session, .. }
+        | Asked::Revalidate { session, .. } => (*session, Verb::Getattr),
         Asked::View { session, .. } => (*session, Verb::View),
         Asked::Past { session, .. } | Asked::Pin { session, .. } => (*session, Verb::Past),
         Asked::Claim { session, .. } => (*session, Verb::Claim),

@@ -302,6 +302,37 @@ impl Master for MasterService {
         acquiring.await.map_err(unfinished)?
     }
 
+    async fn preview(
+        self,
+        _: Context,
+        session: SessionId,
+        request: Acquisition,
+    ) -> Result<Logged<Vec<Acquired>>, FsError> {
+        self.check(session).await?;
+        self.reveal(session, self.leader.preview(session, request).await)
+    }
+
+    async fn hold(
+        self,
+        _: Context,
+        ticket: Ticket,
+        inodes: Vec<InodeId>,
+    ) -> Result<Logged<Vec<InodeId>>, FsError> {
+        self.check(ticket.session).await?;
+        let holding = task::spawn(async move { self.leader.hold_files(ticket, inodes).await });
+        holding.await.map_err(unfinished)?
+    }
+
+    async fn revalidate(
+        self,
+        _: Context,
+        session: SessionId,
+        inodes: Vec<InodeId>,
+    ) -> Result<Logged<Vec<Attr>>, FsError> {
+        self.check(session).await?;
+        self.reveal(session, self.leader.revalidate(session, &inodes))
+    }
+
     async fn holdings(
         self,
         _: Context,

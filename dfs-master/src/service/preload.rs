@@ -16,7 +16,7 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     service::MasterRequest as Call,
-    session::{batch::BATCH_CHANGES_MAX, late::Step, watch::ADDED_MAX},
+    session::{acquire::ACQUIRED_MAX, batch::BATCH_CHANGES_MAX, late::Step, watch::ADDED_MAX},
     time::Timestamp,
     view::ENTRIES_PER_ANSWER_MAX,
 };
@@ -45,6 +45,7 @@ pub(crate) async fn preloaded(leadership: &Leadership, request: Call) -> Result<
         Call::Readdir { .. }
         | Call::Survey { .. }
         | Call::Holdings { .. }
+        | Call::Revalidate { .. }
         | Call::View { .. }
         | Call::Locate { .. }
         | Call::Past { .. }
@@ -87,7 +88,9 @@ fn load(reader: &Reader, request: &Call, now: Timestamp) -> Result<(), FsError> 
             change: Change::Allocate { inode, .. },
             ..
         } => _ = reader.quotas_of(*inode)?,
-        Call::Acquire { request, .. } => _ = reader.quotas_of(request.directory)?,
+        Call::Acquire { request, .. } | Call::Preview { request, .. } => {
+            _ = reader.quotas_of(request.directory)?
+        }
         Call::View { inode, part, .. } => {
             _ = lookup::view_part(&reader.view_tables(), *inode, *part)?
         }
@@ -115,6 +118,12 @@ fn load(reader: &Reader, request: &Call, now: Timestamp) -> Result<(), FsError> 
         }
         Call::Holdings { session, after } => {
             reader.load_inodes(reader.opens(*session, *after, HOLDINGS_MAX)?)?
+        }
+        Call::Hold { inodes, .. } => {
+            reader.load_inodes(inodes.iter().copied().take(ACQUIRED_MAX as usize))?
+        }
+        Call::Revalidate { inodes, .. } => {
+            _ = super::acquire::existing(&reader.view_tables(), inodes)?
         }
         Call::Late { late, .. } => reader.load_inodes(late.steps.iter().flat_map(Step::inodes))?,
         Call::Permissions { inode, .. } => {

@@ -63,8 +63,8 @@ pub trait Master {
     /// The attributes of `inode`.
     async fn getattr(session: SessionId, inode: InodeId) -> Result<Logged<Attr>, FsError>;
 
-    /// Returns attributes and content like `Open`, for an inode that the session already holds
-    /// open. For a file with many extents, it returns those of `part` and some that follow.
+    /// Returns attributes and content like `Open`, but logs nothing.
+    /// For a file with many extents, it returns those of `part` and some that follow.
     ///
     /// Waits while another session changes the inode, unless that change awaits this session's
     /// acknowledgement of an event after `heard`.
@@ -226,4 +226,25 @@ pub trait Master {
         change: Change,
         file: InodeId,
     ) -> Result<(Logged<Changed>, Taken), FsError>;
+
+    /// Like `acquire` for reading, but opens and logs nothing. This and the next two calls need revision 17.
+    async fn preview(
+        session: SessionId,
+        request: Acquisition,
+    ) -> Result<Logged<Vec<Acquired>>, FsError>;
+
+    /// Opens up to [`ACQUIRED_MAX`] files in one log entry, and returns them. Omits those that are removed
+    /// or that another session writes, and waits for no session.
+    ///
+    /// [`ACQUIRED_MAX`]: crate::session::acquire::ACQUIRED_MAX
+    async fn hold(ticket: Ticket, inodes: Vec<InodeId>) -> Result<Logged<Vec<InodeId>>, FsError>;
+
+    /// Returns the attributes of those files whose next change will recall the session, also before
+    /// it has acknowledged `ForgetAll`. Takes up to [`REVALIDATED_MAX`] files, and waits for no session.
+    ///
+    /// [`REVALIDATED_MAX`]: crate::session::acquire::REVALIDATED_MAX
+    async fn revalidate(
+        session: SessionId,
+        inodes: Vec<InodeId>,
+    ) -> Result<Logged<Vec<Attr>>, FsError>;
 }

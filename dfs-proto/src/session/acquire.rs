@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 /// The maximum number of inodes in one acquisition.
 pub const ACQUIRED_MAX: u32 = 512;
 
+/// The maximum number of files in one revalidation.
+pub const REVALIDATED_MAX: usize = 4096;
+
 /// The purpose of an acquisition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Intent {

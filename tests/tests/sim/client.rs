@@ -461,7 +461,7 @@ impl Client {
         let name = name(&text);
         let opened = async {
             let found = self.dfs.lookup(home, &name).await?;
-            let opened = self.dfs.open(found.inode, OpenHow::default()).await?;
+            let opened = self.dfs.open_to_read(found.inode).await?;
             Ok((found.inode, opened.file))
         };
         let Ok((found, file)) = self.finish("open of another's", opened).await else {

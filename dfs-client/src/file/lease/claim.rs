@@ -111,7 +111,7 @@ impl File {
 
     /// Waits until other clients have committed the mapped pages that a recall may pass. They would
     /// otherwise replace the result of a change that needs no write lease.
-    pub(in crate::file) async fn await_withheld(&self) -> Result<(), Error> {
+    pub(in crate::file) async fn await_withheld(self: &Arc<Self>) -> Result<(), Error> {
         let until = Instant::now() + self.core.settings.operation_timeout;
         let granted = self.state.lock().lease.granted();
         while !self.may_write() && self.state.lock().lease.granted() == granted {
@@ -133,7 +133,8 @@ impl File {
     }
 
     /// Requests the write lease. It may already be recalled when this returns.
-    async fn claim(&self, until: Instant) -> Result<PendingWrite<'_>, Error> {
+    async fn claim(self: &Arc<Self>, until: Instant) -> Result<PendingWrite<'_>, Error> {
+        self.log_open().await?;
         let gave_up = || self.gave_up("the write lease");
         let claiming = timeout_at(until, self.claiming.lock()).await;
         let _one_for_all = claiming.map_err(|_| gave_up())?;

@@ -86,6 +86,15 @@ impl File {
         self.end_recall(changes, lease, are_dropped);
     }
 
+    /// Whether the file has a handle, and the kernel can have only clean pages of committed content.
+    pub(crate) fn is_only_read(&self) -> bool {
+        let state = self.state.lock();
+        state.handles > 0
+            && state.mapping == Mapping::Impossible
+            && state.buffer.is_empty()
+            && !state.origins.has_outdated()
+    }
+
     pub(crate) fn is_open_and_changing(&self) -> bool {
         self.is_contended.load(Ordering::Relaxed) && self.state.lock().handles > 0
     }

@@ -7,6 +7,7 @@ use super::{
     durability::Durability,
     errors::Errors,
     mapping::{Buffered, Mapping},
+    open_row::OpenRow,
     origins::Origins,
     pages::KernelPages,
     write_lease::WriteLease,
@@ -42,6 +43,7 @@ use tokio::{
 pub(in crate::file) struct State {
     pub(in crate::file) session: Arc<Session>,
     pub(in crate::file) handles: u32,
+    pub(in crate::file) row: OpenRow,
     /// The grant that writes are charged to, once the scope is known.
     pub(in crate::file) account: Option<Account>,
     pub(in crate::file) committed: Committed,
@@ -119,6 +121,7 @@ impl File {
             round: core.master.backlog.collected(),
             session,
             handles: 0,
+            row: OpenRow::default(),
             account: None,
             buffer: WriteBuffer::new(
                 core.buffers.clone(),
@@ -189,6 +192,7 @@ impl File {
     pub(crate) fn is_idle(&self) -> bool {
         let state = self.state.lock();
         state.handles == 0
+            && !state.row.is_requested()
             && (state.errors.is_lost() || state.buffer.is_empty() && !self.locks.leaving())
     }
 

@@ -61,6 +61,7 @@ impl Table {
             files.insert(inode, file.clone());
             file
         });
+        file.state.lock().row.note_logged();
         if file.is_unused.load(Ordering::Relaxed) {
             files.acquire(inode, core.now());
         }

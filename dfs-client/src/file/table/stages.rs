@@ -35,8 +35,8 @@ enum Stage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Request {
     Open,
-    /// A rename may fail to open the file, so an acquisition must not leave the file to it.
-    Rename,
+    /// A rename or a view may not open the file, so an acquisition must not leave the file to it.
+    Attempt,
     Close,
 }
 
@@ -48,7 +48,7 @@ pub(super) enum Need {
     Unsent,
     /// The file is leased, and no program has opened it since its acquisition.
     Expected,
-    /// The file is leased, costly to reopen, and delays no reader.
+    /// The file is leased and delays no reader. It is costly to reopen, or not open at the master.
     Distant,
     Leased,
     /// Mounts use the file in turns.
@@ -155,12 +155,16 @@ impl<F> Stages<F> {
         })
     }
 
-    /// Begins a rename that may open a file, unless the table knows that file.
-    pub(super) fn begin_rename(&mut self, inode: InodeId) -> bool {
+    pub(super) fn knows(&self, inode: InodeId) -> bool {
+        self.entries.contains_key(&inode)
+    }
+
+    /// Begins a request that may add a file, unless the table knows that file.
+    pub(super) fn begin_attempt(&mut self, inode: InodeId) -> bool {
         self.edit(inode, |entry| {
             let is_free = entry.is_empty();
             if is_free {
-                entry.request = Some(Request::Rename);
+                entry.request = Some(Request::Attempt);
             }
             is_free
         })

@@ -86,6 +86,6 @@ impl Dfs {
                 .iter()
                 .any(|one| self.try_getattr(**one).is_none())
             && !self.core.master.backlog.is_pending();
-        is_claim.then(|| self.table.try_begin_rename(attr.inode))?
+        is_claim.then(|| self.table.try_begin_attempt(attr.inode))?
     }
 }

@@ -53,6 +53,7 @@ impl Dfs {
         }
         self.release_entry(parent, name);
         self.release_entry(new_parent, new_name);
+        let _removal = Box::pin(self.table.before_removal()).await?;
         let until = Instant::now() + self.core.settings.operation_timeout;
         let renamed = loop {
             let session = self.core.master.session().await?;

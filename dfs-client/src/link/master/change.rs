@@ -20,7 +20,7 @@ use dfs_proto::{
         batch::Deferred,
     },
     view::View,
-    wire::{ACQUIRE_REVISION, HOT_REVISION, Revised},
+    wire::{ACQUIRE_REVISION, HOT_REVISION, PREVIEW_REVISION, Revised},
 };
 use dfs_proto::{
     session::late::{Late, OutboxChange, SetAside},
@@ -138,7 +138,10 @@ impl Master {
     ) -> Result<(Reply<Changed>, Opened), Error> {
         loop {
             let round = self.backlog.fenced();
-            match self.send_change((session, round), &change, file).await {
+            match self
+                .send_change((session, round), &change, file, releases_lease(&change))
+                .await
+            {
                 Err(Error::Refused(FsError::Lapsed)) => self.outwait_lapse(session, round).await?,
                 outcome => return outcome,
             }
@@ -154,7 +157,20 @@ impl Master {
         round: (&Session, u64),
         change: &Change,
     ) -> Result<Reply<Changed>, Error> {
-        Ok(self.send_change(round, change, None).await?.0)
+        Ok(self
+            .send_change(round, change, None, releases_lease(change))
+            .await?
+            .0)
+    }
+
+    /// Makes a change that the answer to a recall waits for. Fails with `Lapsed` instead of waiting for a round.
+    pub(crate) async fn change_for_recall(
+        &self,
+        session: &Session,
+        change: &Change,
+    ) -> Result<Reply<Changed>, Error> {
+        let round = (session, self.backlog.fenced());
+        Ok(self.send_change(round, change, None, true).await?.0)
     }
 
     async fn send_change(
@@ -162,6 +178,7 @@ impl Master {
         (session, round): (&Session, u64),
         change: &Change,
         file: Option<InodeId>,
+        is_awaited: bool,
     ) -> Result<(Reply<Changed>, Opened), Error> {
         let exclusion = session.window.exclude(change);
         if is_ordered(change) {
@@ -179,7 +196,7 @@ impl Master {
         // A commit sends writes that have returned, so it belongs to no call.
         let is_of_call = modifies(change) && !matches!(change, Change::Commit { .. });
         let (stamp, after) = (self.lease.stamp(), self.settings.operation_timeout);
-        let Ok(taken) = timeout(after, session.tickets.take(releases_lease(change))).await else {
+        let Ok(taken) = timeout(after, session.tickets.take(is_awaited)).await else {
             return Err(self.timed_out("a slot for another change", after, "too many unanswered"));
         };
         if modifies(change) || matches!(change, Change::Lock { .. } | Change::Unlock { .. }) {
@@ -360,6 +377,27 @@ impl Master {
                 answer => return self.outcome((session, round), answer, stamp),
             }
         }
+    }
+
+    /// Opens files together, and returns those that the master has opened.
+    pub(crate) async fn hold(
+        &self,
+        session: &Session,
+        inodes: &[InodeId],
+    ) -> Result<Vec<InodeId>, Error> {
+        let (stamp, round) = (self.lease.stamp(), self.backlog.fenced());
+        let taken = session.tickets.take(false).await;
+        let send = |Revised { client, revision }: Revised<MasterClient>, context| {
+            let (ticket, inodes) = (taken.ticket(), inodes.to_vec());
+            async move {
+                match revision {
+                    PREVIEW_REVISION.. => client.hold(context, ticket, inodes).await,
+                    _ => Ok(Err(outdated())),
+                }
+            }
+        };
+        let answer = self.until_answered("opens", Some(session), send).await;
+        Ok(self.outcome((session, round), answer, stamp)?.answer)
     }
 
     /// Whether the synced log has all that this client has changed or seen.

@@ -3,18 +3,19 @@
 use super::{Lane, Master, REPORT_MAX};
 use crate::link::Reply;
 use dfs_proto::{
+    attr::Attr,
     change::Logged,
     error::FsError,
     id::{COUNTER_BITS, InodeId, MinionId, SessionId},
     service::MasterClient,
     session::{
         Event, Events,
-        acquire::Acquired,
+        acquire::{Acquired, Acquisition},
         distance::{Distances, EpochTimes, Survey},
     },
     time::Timestamp,
     view::Permissions,
-    wire::{Address, DISTANCE_REVISION, HOT_REVISION, Revised, within},
+    wire::{Address, DISTANCE_REVISION, HOT_REVISION, PREVIEW_REVISION, Revised, within},
 };
 use parking_lot::Mutex;
 use std::{
@@ -70,6 +71,20 @@ impl Master {
     pub(crate) async fn survey(&self, request: &Survey) -> Option<Reply<Vec<Acquired>>> {
         self.ask_once(DISTANCE_REVISION, |client, context, id| async move {
             client.survey(context, id, request.clone()).await
+        })
+        .await
+    }
+
+    pub(crate) async fn preview(&self, request: &Acquisition) -> Option<Reply<Vec<Acquired>>> {
+        self.ask_once(PREVIEW_REVISION, |client, context, id| async move {
+            client.preview(context, id, request.clone()).await
+        })
+        .await
+    }
+
+    pub(crate) async fn revalidate(&self, inodes: &[InodeId]) -> Option<Reply<Vec<Attr>>> {
+        self.ask_once(PREVIEW_REVISION, |client, context, id| async move {
+            client.revalidate(context, id, inodes.to_vec()).await
         })
         .await
     }

@@ -46,12 +46,13 @@ impl Reply<'_> {
             }
             To::Unsynced(result) => self.logged(result, |ends| self.unsynced(ends)),
             To::GrantSpace(result) => self.logged(result, |grant| self.grant(grant)),
-            To::Batch(result) => {
+            To::Batch(result) | To::Revalidate(result) => {
                 self.logged(result, |all| all.iter_mut().for_each(|one| self.attr(one)))
             }
-            To::Acquire(result) | To::Survey(result) => self.logged(result, |all| {
-                all.iter_mut().for_each(|one| self.acquired(one))
-            }),
+            To::Acquire(result) | To::Survey(result) | To::Preview(result) => self
+                .logged(result, |all| {
+                    all.iter_mut().for_each(|one| self.acquired(one))
+                }),
             To::Holdings(result) => self.logged(result, |page| {
                 page.open.retain(|attr| bounds.row(attr.inode).is_ok());
                 page.open.iter_mut().for_each(|one| self.attr(one));
@@ -69,6 +70,7 @@ impl Reply<'_> {
                 PastAnswer::Attr(attr) => self.attr(attr),
                 PastAnswer::Page(..) | PastAnswer::View(_) | PastAnswer::Bytes(_) => {}
             }),
+            To::Hold(result) => self.logged(result, |_| {}),
             To::Pin(result) => self.logged(result, |()| {}),
             To::TestLock(result) => self.logged(result, |_| {}),
             To::OpenSession(Err(error))

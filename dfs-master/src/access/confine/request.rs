@@ -10,7 +10,7 @@ use dfs_proto::{
     id::InodeId,
     service::{MasterRequest, Rights},
     session::{
-        acquire::{Acquisition, Intent},
+        acquire::{Acquisition, Intent, REVALIDATED_MAX},
         distance::Survey,
         space::SpaceRequest,
         watch::{ADDED_MAX, Watch},
@@ -90,7 +90,12 @@ impl Bounds<'_> {
             Call::Survey { request, .. } => return Ok(self.admit_survey(request)),
             Call::Watch { request, .. } => return Ok(self.admit_watch(request)),
             Call::Late { session, late } => return self.admit_late(*session, late).map(|()| None),
-            Call::Acquire { request, .. } => return self.admit_acquisition(request).map(|()| None),
+            Call::Acquire { request, .. } | Call::Preview { request, .. } => {
+                return self.admit_acquisition(request).map(|()| None);
+            }
+            Call::Hold { inodes, .. } | Call::Revalidate { inodes, .. } => {
+                return Ok(self.admit_reads(inodes));
+            }
             Call::GrantSpace { request, .. } => return self.admit_space(request).map(|()| None),
             Call::ReportBad { bad, .. } => {
                 bad.truncate(BAD_REPLICAS_MAX);
@@ -168,6 +173,13 @@ impl Bounds<'_> {
             Intent::Read => Ok(()),
             Intent::Change => self.check_writable(),
         }
+    }
+
+    /// Omits the files that the client may not read. Returns no subject.
+    fn admit_reads(self, inodes: &mut Vec<InodeId>) -> Option<InodeId> {
+        inodes.truncate(REVALIDATED_MAX);
+        inodes.retain_mut(|inode| self.admit(inode, Need::Read).is_ok());
+        None
     }
 
     /// The survey itself omits the directories beyond these bounds. Returns no subject.

@@ -1,6 +1,7 @@
 //! Opens the chosen inodes in one log entry, and then leases those that are still free.
 //!
 //! The open rows let the next leader restore the write leases. An acquisition fences no session.
+//! A preview only leases for reading, and logs nothing.
 
 use super::walk::{self, CONTENT_BYTES_MAX, Chosen, RESUME_AFTER};
 use crate::{
@@ -86,12 +87,65 @@ impl Leader {
             };
             chosen = held.into_iter().map(bare).collect();
         }
+        let may_lease = is_fresh && self.may_acquire(session, changes, quota)?;
+        let logged = self.describe((session, request), quota, may_lease, chosen)?;
+        Ok(Logged {
+            index: self.positions.position(logged.index),
+            ..logged
+        })
+    }
+
+    /// Serves a preview.
+    pub(crate) async fn preview(
+        &self,
+        session: SessionId,
+        mut request: Acquisition,
+    ) -> Result<Logged<Vec<Acquired>>, FsError> {
+        request.intent = Intent::Read;
+        let chosen = match self.may_acquire(session, false, None)? {
+            true => self.choose(session, &request).await?,
+            false => Vec::new(),
+        };
+        let may_lease = self.may_acquire(session, false, None)?;
+        self.describe((session, &request), None, may_lease, chosen)
+    }
+
+    /// Logs the opens of files that a session has read under its leases. Not cancellation-safe.
+    pub(crate) async fn hold_files(
+        &self,
+        ticket: Ticket,
+        mut inodes: Vec<InodeId>,
+    ) -> Result<Logged<Vec<InodeId>>, FsError> {
+        self.require_level(ACQUIRE_LEVEL)
+            .or(Err(FsError::NotPermitted))?;
+        inodes.truncate(ACQUIRED_MAX as usize);
+        let _pinned = self.sessions.pin(inodes.iter().copied());
+        inodes.retain(|inode| {
+            let row = self.reader.view_tables().row::<InodeRow>(*inode);
+            matches!(row, Ok(Some(row)) if row.kind == FileKind::File)
+                && (self.sessions.leases.lock().writer(*inode, ticket.session)).is_none()
+        });
+        let (held, _) = self.hold(ticket, Intent::Read, inodes).await?;
+        let logged = self.reader.lent(|_| Ok(held), |_| false)?;
+        Ok(Logged {
+            index: self.positions.position(logged.index),
+            ..logged
+        })
+    }
+
+    fn describe(
+        &self,
+        (session, request): (SessionId, &Acquisition),
+        quota: Option<InodeId>,
+        may_lease: bool,
+        chosen: Vec<Chosen>,
+    ) -> Result<Logged<Vec<Acquired>>, FsError> {
         let mut reply = Reply {
             leader: self,
             session,
             request,
             quota,
-            may_lease: is_fresh && self.may_acquire(session, changes, quota)?,
+            may_lease,
             bytes: CONTENT_BYTES_MAX,
             entries: LISTED_PER_INODE * u64::from(request.most.min(ACQUIRED_MAX)),
         };
@@ -101,11 +155,7 @@ impl Leader {
                 .filter_map(|one| reply.item(view, one).transpose())
                 .collect()
         };
-        let logged = self.reader.lent(describe, |_| true)?;
-        Ok(Logged {
-            index: self.positions.position(logged.index),
-            ..logged
-        })
+        self.reader.lent(describe, |_| true)
     }
 
     /// Chooses free inodes, after other sessions have released those that they retain.

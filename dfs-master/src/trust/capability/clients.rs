@@ -89,7 +89,7 @@ pub(crate) fn layouts_in(reply: &mut Reply) -> impl Iterator<Item = &mut Layout>
 
 fn all_blocks_in(reply: &mut Reply) -> Vec<Blocks<'_>> {
     match reply {
-        Reply::Acquire(Ok(acquired)) => {
+        Reply::Acquire(Ok(acquired)) | Reply::Preview(Ok(acquired)) => {
             let contents = acquired
                 .answer
                 .iter_mut()

@@ -83,7 +83,7 @@ pub(super) async fn until_acquired(dfs: &Dfs, inode: InodeId) {
     timeout(PATIENCE, acquired).await.expect("no write lease");
 }
 
-async fn until_all_are_closed(cluster: &Cluster) {
+pub(super) async fn until_all_are_closed(cluster: &Cluster) {
     let closed = async {
         while cluster
             .status()

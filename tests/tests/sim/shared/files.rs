@@ -9,6 +9,7 @@ use super::{
 use crate::{
     book::below,
     client::{CALLER, finish, name, read},
+    world::Place,
 };
 use dfs_client::{Error, OpenFile, OpenHow};
 use dfs_proto::{
@@ -23,6 +24,8 @@ use tokio::time::{sleep, timeout};
 /// The journal's labels: a successor closes a brief handle, and continues with that of a log.
 const BRIEF: u32 = 0;
 pub(super) const LOG: u32 = 1;
+/// The time after a fault in which a client may still count as cut off.
+const RECOVERY: Duration = Duration::from_secs(15);
 /// The wait for the counter's lock.
 const LOCK_WAIT: Duration = Duration::from_secs(15);
 
@@ -40,6 +43,37 @@ impl Colleague {
         let opened = self.dfs.open(inode, OpenHow::default());
         let opened = self.call(&format!("open of inode {inode}"), opened).await?;
         Some(recorded(opened.file, BRIEF))
+    }
+
+    async fn open_to_read(&self, inode: InodeId) -> Option<Arc<OpenFile>> {
+        let opened = self.dfs.open_to_read(inode);
+        let opened = self
+            .call(&format!("open of inode {inode} to read"), opened)
+            .await?;
+        opened.file.record(BRIEF);
+        Some(opened.file)
+    }
+
+    /// Reads a file, sometimes after other clients had time to remove it. Only a fault may take it away (N5).
+    pub(super) async fn hold_and_read(&self, inode: InodeId) -> Option<()> {
+        let (began, file) = (self.world.elapsed(), self.open_to_read(inode).await?);
+        sleep(Duration::from_millis((below(2) * below(1_500)) as u64)).await;
+        let what = format!("read of inode {inode}");
+        let mut places = self.world.masters.places();
+        places.push(Place::Client(self.number));
+        match finish(&self.world, self.number, &what, read(&file, 0, 1 << 20)).await {
+            Ok(bytes) => _ = self.world.shared().writes.observe(self.number, &bytes),
+            Err(Error::Refused(FsError::Stale(_))) => {
+                let since = self.world.elapsed() - began + RECOVERY;
+                if places.iter().all(|place| self.world.calm(*place) > since) {
+                    self.world
+                        .book()
+                        .violated(format!("{what}: the open file is gone"));
+                }
+            }
+            Err(_) => return None,
+        }
+        Some(())
     }
 
     pub(super) async fn create(&self, parent: InodeId, text: &str) -> Option<Arc<OpenFile>> {
@@ -161,7 +195,7 @@ impl Colleague {
 
     /// Unlinks a file. A read through an open handle then shows which writes went with it.
     pub(super) async fn remove(&self, entry: &Entry, inode: InodeId) -> Option<()> {
-        let file = self.open(inode).await?;
+        let file = self.open_to_read(inode).await?;
         let (call, at) = (
             Call::begin(self.number),
             self.world.shared().writes.removals.len(),

@@ -197,6 +197,6 @@ impl Colleague {
         self.lookup(directory, HEAD).await;
         self.lookup(directory, GATE).await;
         let (_, inode) = self.pick(|one| one.parent == directory).await?;
-        self.read(&*self.open(inode).await?).await.map(drop)
+        self.hold_and_read(inode).await
     }
 }

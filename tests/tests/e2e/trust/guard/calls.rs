@@ -102,6 +102,9 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] Permissions { session, inode }
         [Client] RenameAndOpen { ticket, change: Change::Sync, file: inode }
         [Client] Holdings { session, after: InodeId(0) }
+        [Client] Hold { ticket, inodes: vec![] }
+        [Client] Revalidate { session, inodes: vec![] }
+        [Client] Preview { session, request: request.clone() }
         [Client] Acquire { ticket, request }
         [Client] Late { session, late: late(session) }
         [Client] GrantSpace { session, request: SpaceRequest { held: vec![], write: None } }

@@ -159,6 +159,53 @@ async fn a_read_only_client_acquires_only_read_leases_in_its_subtree() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_limited_client_previews_holds_and_revalidates_only_its_own_files() {
+    let site = Site::start().await;
+    let (mut files, raw) = (
+        Vec::new(),
+        site.raw(&site.world.limited(below(site.ann)).await).await,
+    );
+    for directory in [site.ann, site.bob] {
+        let (text, file) = (name("sample"), Make::File { open: false });
+        files.push(
+            site.all
+                .make(directory, &text, file, 0o644, USER)
+                .await
+                .unwrap()
+                .inode,
+        );
+    }
+    let (session, mut seen) = (raw.ticket().session, Vec::new());
+    for directory in [ROOT, site.bob] {
+        let request = Acquisition {
+            intent: Intent::Read,
+            directory,
+            name: None,
+            previous: Some(site.bob),
+            most: u32::MAX,
+            root: ROOT,
+            squash: false,
+        };
+        let all = raw
+            .master
+            .preview(soon(), session, request)
+            .await
+            .unwrap()
+            .unwrap();
+        seen.extend(all.answer.iter().map(|one| one.attr.inode));
+    }
+    assert!(seen.contains(&files[0]) && !seen.contains(&files[1]));
+    let held = raw.master.hold(soon(), raw.ticket(), files.clone()).await;
+    assert_eq!(held.unwrap().unwrap().answer, files[..1]);
+    let leased = raw.master.revalidate(soon(), session, files.clone()).await;
+    let leased = leased.unwrap().unwrap().answer;
+    assert_eq!(
+        Vec::from_iter(leased.iter().map(|attr| attr.inode)),
+        files[..1]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_survey_lists_neither_foreign_directories_nor_those_of_a_squashed_root() {
     let site = Site::start().await;
     let (open, closed) = (
