@@ -9,7 +9,7 @@ import struct
 import subprocess
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from . import cost_cluster as cluster
@@ -20,13 +20,14 @@ from .shared_work import settle
 Reading = tuple[tuple[str, str, object], float]
 # A kind, a role and a file descriptor.
 Tracepoint = tuple[str, str, int]
+PERF_EVENT_OPEN = {"x86_64": 298, "aarch64": 241}[os.uname().machine]
 EVENTS = {"fuse/fuse_request_send": "fuse", "ext4/ext4_sync_file_enter": "syncs", "xfs/xfs_file_fsync": "syncs"}
 CALLS = r'(?m)^dfs_(master|minion|mount(?=_operations))_operation(?:s_total|_duration_seconds_count)\{operation="(\w+)"\} (\d+)'
 TOTALS = r"(?m)^dfs_master_(log_commands|lease_recalls|leaderships)_total (\d+)"
 
 
-def calls() -> Iterator[Reading]:
-    ports = {cluster.MASTER_PORT: cluster.MASTERS, cluster.MINION_PORT: cluster.MINIONS, cluster.MOUNT_PORT: cluster.MOUNTS}
+def calls(mounts: Iterable[str] = cluster.MOUNTS) -> Iterator[Reading]:
+    ports = {cluster.MASTER_PORT: cluster.MASTERS, cluster.MINION_PORT: cluster.MINIONS, cluster.MOUNT_PORT: mounts}
     for source in [(name, port) for port, names in ports.items() for name in names if cluster.IS_DFS]:
         page = cluster.metrics(*source)
         for kind, call, count in re.findall(CALLS, page):
@@ -37,7 +38,6 @@ def calls() -> Iterator[Reading]:
 
 def open_tracepoints(roles: dict[int, str], cleanup: contextlib.ExitStack) -> Iterator[Tracepoint]:
     """Opens counters on each thread of these processes. New threads and children inherit them."""
-    perf_event_open = {"x86_64": 298, "aarch64": 241}[os.uname().machine]
     for event, kind in EVENTS.items():
         for pid, role in roles.items():
             with contextlib.suppress(OSError):
@@ -45,9 +45,14 @@ def open_tracepoints(roles: dict[int, str], cleanup: contextlib.ExitStack) -> It
                 # The fields of perf_event_attr are PERF_TYPE_TRACEPOINT, the size, the event and the flag `inherit`.
                 attributes = struct.pack("IIQ24xQ16x", 2, 64, event_id, 2)
                 for thread in os.listdir(f"/proc/{pid}/task"):
-                    if (fd := cluster.LIBC.syscall(perf_event_open, attributes, int(thread), -1, -1, 0)) >= 0:
+                    if (fd := cluster.LIBC.syscall(PERF_EVENT_OPEN, attributes, int(thread), -1, -1, 0)) >= 0:
                         cleanup.callback(os.close, fd)
                         yield kind, role, fd
+
+
+def network(machine: str) -> dict[str, str]:
+    lines = (cluster.holder(machine) / "net/netstat").read_text().splitlines()
+    return dict(zip(" ".join(lines[::2]).split(), " ".join(lines[1::2]).split(), strict=True))
 
 
 def usage(roles: dict[int, str], tracepoints: list[Tracepoint]) -> Iterator[Reading]:
@@ -65,8 +70,7 @@ def usage(roles: dict[int, str], tracepoints: list[Tracepoint]) -> Iterator[Read
                 yield ("wakes", role, task), int(status[status.index("voluntary_ctxt_switches:") + 1])
                 yield ("thread", f"{role}/{status[1]}", task), int((task / "schedstat").read_text().split()[0]) / 1e6
     for name in cluster.MACHINES:
-        lines = (cluster.holder(name) / "net/netstat").read_text().splitlines()
-        net = dict(zip(" ".join(lines[::2]).split(), " ".join(lines[1::2]).split(), strict=True))
+        net = network(name)
         yield ("tcp", name, None), int(net["TCPOrigDataSent"])
         if name in cluster.MOUNTS:
             yield ("kB", name, None), (int(net["InOctets"]) + int(net["OutOctets"])) / 1e3
