@@ -3,11 +3,20 @@
 use super::{core::Core, state::File};
 use crate::{error::Error, link::Session};
 use dfs_host::task;
-use dfs_proto::{change::Change, error::FsError};
+use dfs_proto::{change::Change, error::FsError, id::InodeId};
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 impl File {
+    /// The change that opens a file and leaves it as it is.
+    pub(crate) fn plain_open(inode: InodeId) -> Change {
+        Change::Open {
+            inode,
+            truncate: false,
+            kill_privileges: false,
+        }
+    }
+
     pub(crate) fn is_logged(&self) -> bool {
         self.state.lock().row.is_logged()
     }
@@ -75,11 +84,7 @@ impl File {
     ) -> Option<JoinHandle<Result<(), Error>>> {
         let session = self.begin_open()?;
         let (file, stopped) = (self.clone(), self.core.master.stopped.clone());
-        let open = Change::Open {
-            inode: self.inode,
-            truncate: false,
-            kill_privileges: false,
-        };
+        let open = File::plain_open(self.inode);
         Some(task::spawn_on(&self.core.runtime, async move {
             let master = &file.core.master;
             let opening = async {

@@ -173,11 +173,7 @@ impl Dfs {
             }
             Err(opening) => opening,
         };
-        let change = Change::Open {
-            inode,
-            truncate: false,
-            kill_privileges: false,
-        };
+        let change = File::plain_open(inode);
         let session = self.core.master.session().await?;
         let Reply { source, answer, .. } = self.core.master.change(&session, change).await?;
         let Changed::Opened(view) = answer else {

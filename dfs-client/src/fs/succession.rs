@@ -27,6 +27,7 @@ use dfs_proto::{
     time::Timestamp,
     wire::Keyring,
 };
+use futures::future::join_all;
 use std::{
     collections::BTreeMap,
     io,
@@ -229,6 +230,14 @@ impl Inheritance {
         files
     }
 
+    /// The files that have handles, and neither writes nor locks.
+    fn only_read(&self) -> impl Iterator<Item = InodeId> {
+        let is_handle = |fact: &Fact| matches!(fact, Fact::Handle { .. });
+        let plain = (self.files.iter()).filter(move |(_, facts)| facts.iter().all(is_handle));
+        let inodes = plain.map(|(file, _)| file.inode);
+        inodes.filter(|inode| !self.bases.contains_key(inode))
+    }
+
     pub(super) fn has_unsent(&self) -> bool {
         !self.entries.is_empty() || !self.written.is_empty() || !self.unsent().is_empty()
     }
@@ -415,7 +424,7 @@ impl Successor {
         }
     }
 
-    /// Resets the session, and returns its open inodes.
+    /// Resets the session, logs the predecessor's unlogged opens (L4), and returns the open inodes.
     async fn reset(
         &self,
         session: &Arc<Session>,
@@ -444,9 +453,27 @@ impl Successor {
                 .await?;
         }
         reset::send(master, session, inheritance.locks()).await?;
+        let held = self.holdings(session).await?;
+        let unlogged = inheritance
+            .only_read()
+            .filter(|inode| !held.contains_key(inode));
+        let opens = Vec::from_iter(unlogged.map(async |inode| {
+            // A refused file takes the way of an ended session.
+            master
+                .change_for_recall(session, &File::plain_open(inode))
+                .await
+                .is_ok()
+        }));
+        match join_all(opens).await.contains(&true) {
+            true => self.holdings(session).await,
+            false => Ok(held),
+        }
+    }
+
+    async fn holdings(&self, session: &Session) -> Result<Held, Error> {
         let (mut held, mut next) = (Held::new(), Some(InodeId(0)));
         while let Some(after) = next {
-            let page = master.holdings(session.id, after).await?;
+            let page = self.dfs.core.master.holdings(session.id, after).await?;
             held.extend(
                 page.answer
                     .open

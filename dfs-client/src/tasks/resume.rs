@@ -9,10 +9,7 @@ use crate::{
     link::{Reply, Session, Source},
     outbox::{Backlog, Entry},
 };
-use dfs_proto::{
-    change::{Change, Changed},
-    error::FsError,
-};
+use dfs_proto::{change::Changed, error::FsError};
 use futures::future::join_all;
 use std::{sync::Arc, time::Duration};
 use tokio::{task::coop::unconstrained, time::sleep};
@@ -145,11 +142,7 @@ pub(super) async fn resume_files(core: &Core, table: &Table, session: &Arc<Sessi
             drop_file(table, &file);
             continue;
         }
-        let open = Change::Open {
-            inode: file.inode,
-            truncate: false,
-            kill_privileges: false,
-        };
+        let open = File::plain_open(file.inode);
         let opened = loop {
             match core.master.change(session, open.clone()).await {
                 // The master may be down for longer than the operation timeout.

@@ -168,7 +168,14 @@ async fn remove(dfs: &Dfs, seed: u64) {
 async fn a_removed_file_stays_readable_although_its_open_was_not_logged() {
     let mut tapped = Tapped::simulated().await;
     let events = [
-        "other", "deferred", "own", "replaced", "failover", "reload", "crash",
+        "other",
+        "deferred",
+        "own",
+        "replaced",
+        "failover",
+        "reload",
+        "crash",
+        "own after a crash",
     ];
     for (seed, event) in (0..).step_by(2).zip(events) {
         let inode = store(&tapped, ROOT, seed..seed + 2).await;
@@ -180,6 +187,13 @@ async fn a_removed_file_stays_readable_although_its_open_was_not_logged() {
         match event {
             "own" => remove(own(), seed).await,
             "replaced" => rename(own(), &(seed - 1).to_string(), &seed.to_string()).await,
+            "own after a crash" => {
+                ours.journal.freeze();
+                ours.dfs = None;
+                let detached = ours.succeed(&tapped).await;
+                remove(ours.dfs.as_ref().unwrap(), seed).await;
+                drop(detached);
+            }
             "reload" | "crash" => {
                 if event == "reload" {
                     ours.hand_over().await;
