@@ -80,17 +80,28 @@ impl Sessions {
         Ok(true)
     }
 
+    fn holds_any(&self, session: SessionId, files: &[InodeId]) -> bool {
+        let view = self.reader.view_tables();
+        (files.iter()).any(|file| view.has::<OpenRow>((session, *file)).unwrap_or(true))
+    }
+
+    /// Waits for the other holders of these files that still answer `ForgetAll`, as for any recall. Many
+    /// mapped pages take longer than a lease term, and a lapse would set them aside.
+    pub(super) async fn await_inherited_holders(&self, session: SessionId, files: &[InodeId]) {
+        let absent = self.table.lock().absent();
+        for other in absent {
+            let number = self.table.lock().forgets_at(other);
+            if other != session && self.holds_any(other, files) {
+                self.wait_until_heard(other, number).await;
+            }
+        }
+    }
+
     /// Lapses those of the `absent` sessions that hold one of these files open, before its content
     /// changes. Their kernels may have dirty pages of a mapping, which no write lease covers.
     pub(super) async fn lapse_holders(&self, absent: &[SessionId], files: &[InodeId]) {
         for &session in absent {
-            let holds = |file: &InodeId| {
-                self.reader
-                    .view_tables()
-                    .has::<OpenRow>((session, *file))
-                    .unwrap_or(true)
-            };
-            if files.iter().any(holds) && self.lapse(session).await.is_err() {
+            if self.holds_any(session, files) && self.lapse(session).await.is_err() {
                 self.fence(session).await;
             }
         }

@@ -214,6 +214,7 @@ impl Sessions {
         }
         // An inherited session's commit has not waited for the others, which may be about to confirm.
         if !files.is_empty() && (!commits || self.has_confirmed(session)) {
+            self.await_inherited_holders(session, &files).await;
             absent.extend(
                 self.table
                     .lock()

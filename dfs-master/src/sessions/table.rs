@@ -271,6 +271,11 @@ impl SessionTable {
         self.select(|entry| entry.dormant || *entry.heard.borrow() < entry.forgets_at)
     }
 
+    /// The number of a session's last `ForgetAll`, or 0.
+    pub fn forgets_at(&self, session: SessionId) -> u64 {
+        (self.session_table.get(&session)).map_or(0, |entry| entry.forgets_at)
+    }
+
     /// The unacknowledged event that ends a session's write lease on a file, if any.
     pub fn unanswered_recall(&self, session: SessionId, inode: InodeId) -> Option<u64> {
         let events = &self.session_table.get(&session)?.events;
@@ -337,8 +342,7 @@ impl SessionTable {
         }
     }
 
-    /// Returns a watch that turns true when the session reports its log position, and closes when
-    /// it ends.
+    /// Returns a watch that turns true when the session reports its log position, and closes when it ends.
     pub fn watch_known(&self, session: SessionId) -> Option<watch::Receiver<bool>> {
         self.session_table
             .get(&session)

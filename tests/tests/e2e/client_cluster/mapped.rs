@@ -331,6 +331,29 @@ async fn many_small_write_backs_share_their_merge() {
 }
 
 #[tokio::test]
+async fn a_slow_write_back_in_a_failover_is_not_set_aside() {
+    let mut cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let (inode, mut wanted) = make(&dfs, "file", 2 * PAGE, &[(0, 2 * PAGE)]).await;
+    let [slow, other] = start(&cluster, inode).await;
+    slow.store(1, 1).await;
+    let stall = slow.kernel.stall.lock().await;
+    cluster.cluster.restart_master().await;
+    let neighbour = async {
+        pass(15 * SECOND).await;
+        other.store(2, 2).await;
+        other.msync().await.unwrap();
+    };
+    tokio::join!(neighbour, async {
+        pass(25 * SECOND).await;
+        drop(stall);
+    });
+    slow.msync().await.unwrap();
+    (wanted[1], wanted[2]) = (1, 2);
+    assert!(whole(&dfs, inode).await == wanted);
+}
+
+#[tokio::test]
 async fn a_compaction_between_the_read_and_the_msync_fails_no_merge() {
     let cluster = Tapped::simulated().await;
     let (dfs, maker) = (cluster.client().await, cluster.client().await);
@@ -338,8 +361,8 @@ async fn a_compaction_between_the_read_and_the_msync_fails_no_merge() {
     let file = create(&maker, "file").await;
     write(&file, 0, &vec![7; 8 << 20]).await;
     file.fsync().await.unwrap();
-    for at in (PAGE as u64..8 << 20).step_by(2 * PAGE) {
-        write(&file, at, &[7; PAGE]).await;
+    for at in (PAGE as u64..8 << 20).step_by(4 * PAGE) {
+        write(&file, at, &[7; 3 * PAGE]).await;
     }
     file.fsync().await.unwrap();
     let (inode, version) = (file.inode(), file.attr().data_version);
@@ -355,6 +378,10 @@ async fn a_compaction_between_the_read_and_the_msync_fails_no_merge() {
         now > version
     })
     .await;
+    assert!(
+        early.kernel.pages.lock().await[&0].1,
+        "the page is still dirty"
+    );
     // Garbage collection removes the old block meanwhile.
     pass(40 * SECOND).await;
     let [late] = start(&cluster, inode).await;
