@@ -105,7 +105,7 @@ pub(crate) async fn set(repair: &Repair, setting: ColdSetting) -> Result<(), FsE
     };
     refusal.map_or(Ok(()), |why| Err(FsError::Invalid(why)))?;
     inputs.log(ColdChange::Set(setting)).await?;
-    repair.cold.lock().is_counted = false;
+    repair.cold.lock().note_setting(repair.now());
     repair.space.grants.lock().shortage.hope();
     tracing::info!(?setting, "a setting of cold data was changed");
     Ok(())

@@ -96,7 +96,7 @@ pub(crate) struct Cold {
     pub(super) members: (Vec<MinionId>, Duration),
     /// The number of failed verifications, and the last one's encoder, verifier and time.
     pub(super) mismatches: (u64, Option<(MinionId, MinionId, Duration)>),
-    /// The last switch that has relieved a full minion.
+    /// The last switch that has relieved a full minion, or the last setting that may do so.
     switched: Option<Duration>,
     /// Whether the last conversion that should have done so has freed nothing.
     is_futile: bool,
@@ -182,6 +182,11 @@ impl Cold {
         }
     }
 
+    /// Records a new setting. Its first conversions start a few ticks later, and writes must not give up before.
+    pub(super) fn note_setting(&mut self, now: Duration) {
+        (self.is_counted, self.switched) = (false, Some(now));
+    }
+
     /// Whether conversions are about to return space on the minions that lack it.
     pub(crate) fn is_freeing(&self, now: Duration) -> bool {
         let promises = |one: &Conversion| match one.relief {
@@ -205,6 +210,13 @@ impl Cold {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writes_wait_for_the_first_conversions_of_a_new_setting() {
+        let (mut cold, at) = (Cold::default(), Duration::from_secs);
+        cold.note_setting(at(100));
+        assert!(cold.is_freeing(at(102)) && !cold.is_freeing(at(100) + FREEING));
+    }
 
     #[test]
     fn only_conversions_that_relieve_full_minions_make_writes_wait() {
