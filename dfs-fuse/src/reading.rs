@@ -186,6 +186,8 @@ impl Reader {
         let inode = directory.inode;
         let after = listing::cookie_before(offset);
         let limit = directory.window().limit_after(after);
+        // Names alone are small.
+        let limit = if attrs { limit } else { limit * 4 };
         let parent = async {
             match inode {
                 _ if inode == top::get() => Ok(inode),

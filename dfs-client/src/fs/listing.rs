@@ -20,6 +20,9 @@ use std::time::Duration;
 /// Maximum entries per readdir request.
 const READDIR_MAX: u32 = 2048;
 
+/// From so many entries on, a listing of names alone starts no survey.
+const UNSURVEYED_MIN: u64 = 128;
+
 impl Dfs {
     /// At most `limit` entries of a directory after cookie `after`.
     pub async fn readdir(
@@ -55,7 +58,13 @@ impl Dfs {
         {
             return Ok(listing);
         }
+        // A survey would lease every entry.
+        let wants_names = !attrs
+            && before
+                .as_ref()
+                .is_some_and(|known| known.size >= UNSURVEYED_MIN);
         if after == 0
+            && !wants_names
             && self.fetch_after_miss(inode, None).await.is_some()
             && let Some((directory, _)) = self.core.attrs.attr(inode, self.now())
             && let Some(listing) = self.listed(&directory, after, limit, attrs)

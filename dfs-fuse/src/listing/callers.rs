@@ -54,6 +54,14 @@ impl Callers {
         known.lookups >= LOOKUPS_MIN
     }
 
+    /// Records the start of a long listing. Returns whether it follows another one, of which the caller
+    /// has looked up few entries. Even its first page then needs no attributes.
+    pub(crate) fn only_walks(&self, caller: u32, directory: InodeId, now: Duration) -> bool {
+        let is_next = |last: &Caller| last.directory != directory && now < last.since + SCAN_TIME;
+        let follows = caller != 0 && self.0.lock().peek(&caller).is_some_and(is_next);
+        !self.wants_attrs(caller, directory, now) && follows
+    }
+
     /// Counts a lookup of thread `caller`.
     pub(crate) fn note_lookup(&self, caller: u32, directory: InodeId) {
         if let Some(known) = self.0.lock().peek_mut(&caller)
@@ -67,6 +75,15 @@ impl Callers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_walk_without_lookups_gets_no_attributes_after_its_first_directory() {
+        let callers = Callers::default();
+        let walks = |number| callers.only_walks(1, InodeId(number), Duration::ZERO);
+        assert_eq!([5, 5, 6, 7].map(walks), [false, false, true, true]);
+        (0..LOOKUPS_MIN).for_each(|_| callers.note_lookup(1, InodeId(7)));
+        assert_eq!([8, 9].map(walks), [false, false]);
+    }
 
     #[test]
     fn only_a_caller_that_looks_up_its_listing_gets_attributes() {

@@ -21,6 +21,9 @@ use std::sync::atomic::Ordering;
 /// The handle of a top that root may not list. Unmounts, syncs and nudges must still open it.
 const UNLISTABLE: FileHandle = FileHandle(u64::MAX >> 1);
 
+/// The entries from which a listing's attributes cost more than a few lookups.
+const LONG_ENTRIES_MIN: u64 = 128;
+
 impl Adapter {
     /// Opens a directory, and chooses whether the kernel caches its listing.
     pub(in crate::adapter) fn open_directory(
@@ -109,7 +112,7 @@ impl Adapter {
         }
     }
 
-    /// Like [`Adapter::list`]. The first page has attributes, and the others if the caller uses them.
+    /// Like [`Adapter::list`]. A long listing has attributes if the caller uses them, or may do so.
     pub(in crate::adapter) fn list_with_attributes(
         &self,
         request: &Request,
@@ -118,9 +121,15 @@ impl Adapter {
         reply: ReplyDirectoryPlus,
     ) {
         let (callers, now) = (&self.reader.callers, self.reader.clock.monotonic());
-        let wants_attrs = || callers.wants_attrs(request.pid(), top::inode(inode), now);
+        let (caller, inode) = (request.pid(), top::inode(inode));
+        let is_long =
+            || (self.dfs.last_known(inode)).is_some_and(|attr| attr.size >= LONG_ENTRIES_MIN);
+        let is_bare = || match offset {
+            0 => is_long() && callers.only_walks(caller, inode, now),
+            _ => !callers.wants_attrs(caller, inode, now),
+        };
         match &self.device {
-            Some(device) if self.past.holds(handle) || offset > 0 && !wants_attrs() => {
+            Some(device) if self.past.holds(handle) || is_bare() => {
                 let bare = BareReply::new(device.clone(), request.request_id(), reply);
                 self.list(handle, offset, bare);
             }
