@@ -28,20 +28,26 @@ const SLOW_DISK: Duration = Duration::from_millis(150);
 /// detected. On two busy cores, each of the two requests may also wait for the scheduler.
 const MARGIN: Duration = Duration::from_millis(40);
 
-/// Returns a round's read offsets: each once, shuffled, so that no cache helps.
-fn places(count: u64, round: u64) -> impl Iterator<Item = u64> {
+/// Returns shuffled read offsets. Each returns only after all others, so that no cache helps.
+fn places(count: u64) -> impl Iterator<Item = u64> {
     let mut places: Vec<u64> = (0..count).collect();
-    places.sort_by_key(|place| pattern::mix(place ^ (round << 40)));
-    places.into_iter().map(|place| place * READ_BYTES as u64)
+    places.sort_by_key(|place| pattern::mix(*place));
+    places
+        .into_iter()
+        .cycle()
+        .map(|place| place * READ_BYTES as u64)
 }
 
 /// Reads uncached ranges of a file and returns the latencies in ascending order.
-fn read_cold(path: &Path, bytes: u64, round: u64, reads: usize) -> Vec<Duration> {
+fn read_cold(path: &Path, bytes: u64, round: usize, reads: usize) -> Vec<Duration> {
     let file = File::open(path).expect("is there");
     kernel::evict(&file).expect("is evicted");
     let (mut here, mut expected) = ([0; READ_BYTES], [0; READ_BYTES]);
     let mut took = Vec::new();
-    for at in places(bytes / READ_BYTES as u64, round).take(reads) {
+    for at in places(bytes / READ_BYTES as u64)
+        .skip(round * reads)
+        .take(reads)
+    {
         let watch = Stopwatch::start();
         file.read_exact_at(&mut here, at).expect("is read");
         took.push(watch.elapsed());
