@@ -14,6 +14,10 @@ use std::{
 
 const SHARDS: u64 = 16;
 
+/// A run of this size keeps its place in the order of eviction when it is read. The consumed runs of
+/// streams would otherwise evict the prefetched ones.
+const STREAMED_BYTES_MIN: u32 = 512 << 10;
+
 /// Verified bytes of a block, contiguous.
 #[derive(Debug)]
 pub(crate) struct Run {
@@ -97,7 +101,7 @@ impl Runs {
         &self.shards[index]
     }
 
-    /// Returns a run that covers `[start, end)` and marks it as recently used.
+    /// Returns a run that covers `[start, end)` and marks a short one as recently used.
     pub(crate) fn get(&self, block: BlockId, start: u32, end: u32) -> Option<Arc<Run>> {
         let found = self.get_in(self.shard(block, start), block, start, end);
         // A run belongs to the megabyte it begins in, which may be the one before.
@@ -119,7 +123,10 @@ impl Runs {
         if until < end {
             return None;
         }
-        shard.runs.get(&(block, at)).cloned()
+        match until - at < STREAMED_BYTES_MIN {
+            true => shard.runs.get(&(block, at)).cloned(),
+            false => shard.runs.peek(&(block, at)).cloned(),
+        }
     }
 
     /// Drops all runs.
@@ -160,6 +167,18 @@ mod tests {
     fn run(start: u32, len: u32) -> Run {
         let byte = |at: u32| u8::try_from(at % 251).unwrap();
         Run::of(start, (start..start + len).map(byte).collect()).unwrap()
+    }
+
+    #[test]
+    fn a_consumed_run_of_a_stream_leaves_before_a_prefetched_one() {
+        let runs = Runs::new(SHARDS * 2 * u64::from(STREAMED_BYTES_MIN));
+        let [consumed, prefetched, next] = [1, 2, 3].map(|number| BlockId(number * SHARDS));
+        let put = |block| runs.put(block, Arc::new(run(0, STREAMED_BYTES_MIN)));
+        put(consumed);
+        put(prefetched);
+        assert!(runs.get(consumed, 0, 10).is_some());
+        put(next);
+        assert!(runs.get(prefetched, 0, 10).is_some() && runs.get(consumed, 0, 10).is_none());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::{
     error::Error,
     file::{File, Seek, Use, Waiting, core::Core, draft, table::Table},
     outbox::Observer,
-    read::Window,
+    read::{HEAD_BYTES_MAX, Window},
     record::Fact,
 };
 use bytes::Bytes;
@@ -203,7 +203,10 @@ impl OpenFile {
 
     /// Starts read-ahead if access is sequential, and returns whether it is.
     fn look_ahead(&self, range: FileRange) -> bool {
-        self.table.read_upcoming(&self.core, &self.file);
+        if range.start < HEAD_BYTES_MAX {
+            // A reader of footers would not use the beginnings of the next files.
+            self.table.read_upcoming(&self.core, &self.file);
+        }
         let size = self.file.size();
         let reach = self.core.minions.fetched_at_once().unwrap_or(u64::MAX);
         let ahead = self.window.lock().read(range, size, reach);

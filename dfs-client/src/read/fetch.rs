@@ -46,7 +46,7 @@ pub(crate) const SCATTERED_MIN: usize = 4;
 const HALVED_MIN: u32 = 4096;
 
 /// Maximum read-ahead bytes in flight.
-const AHEAD_BYTES_MAX: usize = 48 << 20;
+const AHEAD_BYTES_MAX: usize = 36 << 20;
 
 /// Why no replica served the bytes.
 #[derive(Debug, Clone)]

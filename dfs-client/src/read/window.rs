@@ -40,8 +40,8 @@ const RUN_PER_LEAD: u64 = 4;
 const RUN_PER_LEAD_IN_DEBT: u64 = 8;
 
 /// The lead that all streams of a client share, because it must stay in the cache, and the least share.
-const SHARED_BYTES: u64 = 64 << 20;
-const SHARE_BYTES_MIN: u64 = 8 << 20;
+const SHARED_BYTES: u64 = 48 << 20;
+const SHARE_BYTES_MIN: u64 = 3 << 20;
 
 /// The experience that the handles of a client share.
 #[derive(Debug, Default)]
@@ -154,7 +154,8 @@ impl Window {
         }
         stream.asked = ahead.range.map_or(stream.asked, |range| range.end);
         self.streams.push(stream);
-        let leads = |one: &&Stream| one.lead() >= FIRST_BYTES / 2 && one.asked < size;
+        let leads =
+            |one: &&Stream| one.run() >= STREAM_BYTES_MIN && one.lead() > 0 && one.asked < size;
         let leading = self.streams.iter().filter(leads).count() as u64;
         habits.leading = habits.leading + leading - std::mem::replace(&mut self.leading, leading);
         ahead

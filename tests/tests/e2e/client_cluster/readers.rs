@@ -104,6 +104,24 @@ async fn any_order_of_files_logs_nothing_and_fetches_only_what_it_reads() {
 }
 
 #[tokio::test]
+async fn a_reader_of_footers_prefetches_no_beginnings() {
+    let tapped = Tapped::simulated().await;
+    let (maker, dfs) = (writer(&tapped.cluster).await, tapped.client().await);
+    let names = Vec::from_iter((0..30).map(|number| format!("{number}")));
+    for text in &names {
+        put(&maker, ROOT, text, &bytes(1, 1 << 19)).await.unwrap();
+    }
+    maker.shutdown(60 * SECOND).await.unwrap();
+    let fetched = fetched(&tapped);
+    for text in &names {
+        let found = dfs.lookup(ROOT, &name(text)).await.unwrap();
+        let file = dfs.open_to_read(found.inode).await.unwrap().file;
+        read(&file, found.size - 100, 100).await;
+    }
+    assert_eq!(fetched().iter().sum::<u64>(), 30 * 100);
+}
+
+#[tokio::test]
 async fn opens_that_last_are_logged_together() {
     let tapped = Tapped::simulated().await;
     store(&tapped, ROOT, 0..50).await;
