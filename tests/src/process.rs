@@ -167,9 +167,13 @@ impl Daemon {
         status.code()
     }
 
-    /// Sends SIGSTOP. The daemon's connections stay open.
+    /// Sends SIGSTOP, and waits for it, because threads run on until the first one takes the signal.
+    /// The daemon's connections stay open.
     pub fn freeze(&self) {
-        kernel::signal(self.pid(), libc::SIGSTOP).expect("a child of ours");
+        let pid = self.pid();
+        kernel::signal(pid, libc::SIGSTOP).expect("a child of ours");
+        let is_still = || process(pid).is_none_or(|one| !matches!(one.state, 'R' | 'S'));
+        wait::until(wait::PATIENCE, "the daemon's stop", is_still);
     }
 
     /// Sends SIGCONT.
