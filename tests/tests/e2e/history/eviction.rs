@@ -270,7 +270,8 @@ mod as_root {
         });
         cluster.disks()[0].fill(600 * MIB);
         for round in 0..8 {
-            run(&cluster, &format!("seq 9000 > {round}"));
+            // Without the sync, the last snapshot still has the masters' present state.
+            run(&cluster, &format!("seq 9000 > {round}; sync {round}"));
             let is_taken = || holds(&cluster, "says 'present state' dfs snapshot list");
             wait::until(PATIENCE, "an automatic snapshot", is_taken);
         }
