@@ -121,8 +121,9 @@ impl Reserve {
         self.peak = self.peak.max(self.held);
         let (low, owed, was_read_only) = (low_water(self.full), self.owed(room), self.read_only);
         let needed = owed + if was_read_only { 2 * low } else { low };
-        // A quarter of `low` is one segment of the log.
-        (self.room, self.read_only) = (room, room.bytes() < needed || room.free < low / 4);
+        // A quarter of `low` is one segment of the log. A checkpoint can take that at once, before any release.
+        let lacks_segment = room.free.saturating_add(self.held) < low / 4;
+        (self.room, self.read_only) = (room, room.bytes() < needed || lacks_segment);
         let affordable = self.held.saturating_add(room.free.saturating_sub(2 * low));
         self.wanted = if room.free < low && (was_read_only || !self.read_only) {
             self.held.saturating_sub(self.full.div_ceil(4))
@@ -239,6 +240,7 @@ mod tests {
         assert_eq!(judged([100, 1000, 0], 128, true), (true, 128));
         assert_eq!(judged([100, 0, 1000], 128, true), (false, 128));
         assert_eq!(judged([50, 0, 1000], 128, false), (false, 64));
+        assert_eq!(judged([10, 0, 1000], 128, false), (false, 64));
         assert_eq!(judged([10, 0, 1000], 0, false), (true, 0));
         // New rows leave the pages that stand in for the reserve to the next deletes.
         assert_eq!(judged([100, 920, 80], 128, false), (true, 128));
