@@ -5,7 +5,7 @@
 use super::{
     choice::{FILLS, Wish},
     placement_inputs::PlacementInputs,
-    room::Claim,
+    room::{Claim, Relief},
     state::{Conversion, Reason, Stage},
 };
 use crate::repair::state::Repair;
@@ -329,15 +329,17 @@ async fn place(
         bytes: (bytes, bytes),
         ..claim
     };
+    let narrower = inputs.fitting(inputs.copies(&form.row), &claim);
+    let relief = narrower.map(|shape| claim.relief(shape, &inputs.minions));
     let holders = inputs.holders(form, shape, claim, |stage| *stage == Stage::Placing);
     let Some(holders) = holders.filter(|_| outline.is_valid()) else {
         // The next choice of a shape uses the true size, so no block is encoded in vain twice.
-        repair.cold.lock().note_size(form.block, bytes);
-        repair
-            .cold
-            .lock()
-            .note_relief(conversion.relief, false, repair.now());
-        return Ok(false);
+        let is_news = repair.cold.lock().note_size(form.block, bytes);
+        // If that shape relieves the minions, it starts without a delay, and writes go on waiting.
+        let goes_on = is_news && narrower != Some(shape) && relief == Some(Relief::Certain);
+        (repair.cold.lock()).note_relief(conversion.relief, goes_on, repair.now());
+        end(repair, id, !goes_on);
+        return Ok(true);
     };
     repair.cold.lock().sizes.remove(&form.block);
     inputs.log(ColdChange::Begin(outline)).await?;

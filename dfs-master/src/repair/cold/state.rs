@@ -167,18 +167,19 @@ impl Cold {
         }
     }
 
-    pub(super) fn note_size(&mut self, block: BlockId, bytes: u64) {
+    /// Returns whether the size was unknown.
+    pub(super) fn note_size(&mut self, block: BlockId, bytes: u64) -> bool {
         if self.sizes.len() >= QUEUED_MAX {
             self.sizes.pop_first();
         }
-        self.sizes.insert(block, bytes);
+        self.sizes.insert(block, bytes).is_none()
     }
 
-    /// Records whether a conversion has brought the relief that it promised.
-    pub(super) fn note_relief(&mut self, relief: Relief, is_switched: bool, now: Duration) {
+    /// Records whether a conversion has kept its promise of relief, or has handed it to one of another shape.
+    pub(super) fn note_relief(&mut self, relief: Relief, is_kept: bool, now: Duration) {
         if relief != Relief::None {
-            self.is_futile = !is_switched;
-            self.switched = is_switched.then_some(now).or(self.switched);
+            self.is_futile = !is_kept;
+            self.switched = is_kept.then_some(now).or(self.switched);
         }
     }
 

@@ -4,15 +4,17 @@ mod waiting_as_root {
     use super::super::disk::SlowDisk;
     use dfs_tests::{
         cluster::{Cluster, Shape},
-        logs, pattern, shell,
-        wait::Stopwatch,
+        kernel, logs, pattern, shell,
+        wait::{self, Stopwatch},
     };
-    use std::{fs, time::Duration};
+    use std::time::Duration;
 
     /// Twice the wait after which old contents give way.
     const LONG: Duration = Duration::from_secs(40);
     /// The delay of each read. It stretches a conversion beyond a minute, but fails no disk.
     const READ: Duration = Duration::from_secs(2);
+    /// The free space of the minions' disks.
+    const FREE_KIB: [u64; 6] = [7_700, 7_700, 50_000, 50_000, 50_000, 50_000];
 
     #[test]
     fn a_write_outwaits_a_slow_conversion_and_then_reports_full_disks() {
@@ -24,19 +26,21 @@ mod waiting_as_root {
             ..Shape::default()
         });
         cluster.announce(&[logs::DISK_FULL, logs::CALLS_FAIL].concat());
-        pattern::write(&cluster.path().join("cold"), 1, 32 << 20).expect("is written");
+        pattern::write(&cluster.path().join("cold"), 1, 16 << 20).expect("is written");
         cluster.mounts[0].remount();
-        // The last block may be short, and its conversion quick.
-        fs::create_dir(cluster.path().join("hot")).expect("is made");
-        shell::ok(&cluster.dfs("policy set /hot --cold never"));
-        let write = |name: &str| pattern::write(&cluster.path().join(name), 1, 1 << 30);
-        write("hot/first").expect_err("fills the disks");
+        // Two disks take a shard only if the data compresses. It does not, so a narrower stripe must follow.
+        for (disk, kibibytes) in cluster.disks().iter().zip(FREE_KIB) {
+            disk.fill(kibibytes << 10);
+        }
+        let is_full = || kernel::statfs(cluster.path()).expect("answers").0 == 0;
+        wait::until(LONG, "the minions report full disks", is_full);
         let stall = |minion| SlowDisk::of(&cluster, minion, "pread64", READ);
         let _stalled = Vec::from_iter((0..6).map(stall));
         shell::ok(&cluster.dfs("cold after auto"));
 
         let watch = Stopwatch::start();
-        let error = write("hot/second").expect_err("gets no space");
+        let error =
+            pattern::write(&cluster.path().join("hot"), 1, 1 << 30).expect_err("gets no space");
         assert_eq!(error.raw_os_error(), Some(libc::ENOSPC));
         assert!(watch.elapsed() > LONG, "{:?}", watch.elapsed());
     }
