@@ -12,7 +12,8 @@ use std::{
     sync::Arc,
 };
 
-const SHARDS: u64 = 16;
+/// Few, because each evicts by itself, and many streams fill small ones unevenly.
+const SHARDS: u64 = 4;
 
 /// A run of this size keeps its place in the order of eviction when it is read. The consumed runs of
 /// streams would otherwise evict the prefetched ones.
@@ -97,7 +98,7 @@ impl Runs {
     /// the whole cache.
     fn shard(&self, block: BlockId, at: u32) -> &Mutex<Shard> {
         let mixed = (block.0 ^ u64::from(at >> 20).wrapping_mul(0x9E37_79B9)) % SHARDS;
-        let index = usize::try_from(mixed).expect("below 16");
+        let index = usize::try_from(mixed).expect("is small");
         &self.shards[index]
     }
 

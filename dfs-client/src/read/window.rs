@@ -22,7 +22,7 @@ const STREAM_READS_MIN: u32 = 3;
 /// From this size, the start of a file counts as a seek. Many programs read only a header.
 const LARGE_FILE_BYTES: u64 = 32 << 20;
 
-/// A file up to this size is fetched whole, and a longer start of a file is no header.
+/// A file up to this size is fetched whole. A longer start is a header only of a file twice as long.
 pub(crate) const HEAD_BYTES_MAX: u64 = 256 << 10;
 
 /// The streams of one handle, such as the threads on a mapping.
@@ -41,7 +41,7 @@ const RUN_PER_LEAD_IN_DEBT: u64 = 8;
 
 /// The lead that all streams of a client share, because it must stay in the cache, and the least share.
 const SHARED_BYTES: u64 = 48 << 20;
-const SHARE_BYTES_MIN: u64 = 3 << 20;
+const SHARE_BYTES_MIN: u64 = 2 << 20;
 
 /// The experience that the handles of a client share.
 #[derive(Debug, Default)]
@@ -136,7 +136,8 @@ impl Window {
         let is_trusted = *habits.balance(&stream) >= 0;
         let is_first = stream.span.start == 0;
         let is_header = |head: &u64| {
-            is_first && size > HEAD_BYTES_MAX && self.total <= (head * 4).min(HEAD_BYTES_MAX)
+            let most = (head * 4).min(HEAD_BYTES_MAX).max(*head);
+            is_first && size > HEAD_BYTES_MAX && self.total <= most
         };
         let share = (SHARED_BYTES / habits.leading.max(1)).max(SHARE_BYTES_MIN);
         let most = reach.min(share).max(FIRST_BYTES).min(self.bytes_max);
@@ -144,7 +145,7 @@ impl Window {
         if let Some(head) = habits.head.filter(is_header) {
             ahead.range = rest_of(read, head, size).filter(|_| read.start == 0);
         } else if let Some(lead) = self.lead(&stream, is_trusted).filter(|_| most > 0) {
-            ahead.range = refill(&stream, read, lead.min(most), size);
+            ahead.range = refill(&stream, read, lead.min(most), self.limit(&stream));
             ahead.is_stream = true;
         } else if stream.reads == 1 && is_trusted && self.is_remote {
             let expected = previous
@@ -192,6 +193,14 @@ impl Window {
         stream
     }
 
+    /// Returns the offset at which a stream meets the bytes that another has read, or the end of the file.
+    fn limit(&self, stream: &Stream) -> u64 {
+        let is_ahead =
+            |one: &&Stream| one.span.start >= stream.span.end && one.run() >= FIRST_BYTES;
+        let starts = self.streams.iter().filter(is_ahead);
+        starts.map(|one| one.span.start).fold(self.size, u64::min)
+    }
+
     /// Returns the bytes that a stream has earned to fetch ahead, if any.
     fn lead(&self, stream: &Stream, is_trusted: bool) -> Option<u64> {
         let run = stream.run();
@@ -219,7 +228,8 @@ impl Window {
             .for_each(|mut one| habits.charge(&mut one));
         habits.leading -= std::mem::take(&mut self.leading);
         if self.start > 0 && self.size > HEAD_BYTES_MAX {
-            habits.head = (self.total <= HEAD_BYTES_MAX).then_some(self.start);
+            let most = (self.size / 2).clamp(HEAD_BYTES_MAX, FIRST_BYTES);
+            habits.head = (self.total <= most).then_some(self.start);
         }
     }
 }
@@ -231,9 +241,9 @@ impl Drop for Window {
 }
 
 /// The range that restores a stream's `lead`, if enough of it is used for a large request.
-fn refill(stream: &Stream, read: FileRange, lead: u64, size: u64) -> Option<FileRange> {
+fn refill(stream: &Stream, read: FileRange, lead: u64, limit: u64) -> Option<FileRange> {
     let start = stream.asked.max(read.start);
-    let end = stream.span.end.saturating_add(lead).min(size);
+    let end = stream.span.end.saturating_add(lead).min(limit);
     let is_due = stream.lead() <= lead - (lead / 2).min(REFILL_BYTES);
     (is_due && start < end).then_some(FileRange { start, end })
 }

@@ -102,6 +102,17 @@ fn threads_on_one_handle_do_not_close_each_others_windows() {
 }
 
 #[test]
+fn a_stream_stops_at_the_bytes_that_its_neighbour_has_read() {
+    let (mut window, part) = (window(true), 16 * MIB);
+    let [first, second] = [0, part].map(|start| requests([(start, part)]));
+    for (own, neighbour) in first.into_iter().zip(second).take(120) {
+        window.read(neighbour, 1 << 30, u64::MAX);
+        let ahead = window.read(own, 1 << 30, u64::MAX).range;
+        assert!(ahead.is_none_or(|ahead| ahead.end <= part), "{ahead:?}");
+    }
+}
+
+#[test]
 fn many_streams_share_a_lead_that_fits_into_the_cache() {
     let habits = Arc::<Mutex<Habits>>::default();
     let mut windows = [(); 4].map(|()| Window::new(MAX, true, habits.clone()));
@@ -144,6 +155,7 @@ fn a_header_predicts_the_next_until_a_reader_goes_on() {
         ends.max().unwrap() >> 14
     };
     assert_eq!([1, 1, 4, 1, 192, 1].map(fetched_by), [65, 1, 4, 4, 192, 65]);
+    assert_eq!([24, 24, 192].map(fetched_by)[1..], [24, 192]);
 }
 
 #[test]
