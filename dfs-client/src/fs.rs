@@ -140,11 +140,10 @@ impl Dfs {
         self.core.fetcher.disk.get().map(DiskCache::report)
     }
 
-    /// The bytes that a cache holder should read ahead. Across a network, a seek wastes twice as many.
+    /// The bytes that a cache holder should read ahead. Across a network, each page fault in a random place fetches them all.
     pub fn read_ahead_bytes(&self) -> u64 {
         match self.core.minions.are_remote() {
-            true if self.core.master.is_distant() => 128 << 10,
-            true => 256 << 10,
+            true => 128 << 10,
             false => 1 << 20,
         }
     }

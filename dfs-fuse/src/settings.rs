@@ -87,7 +87,7 @@ pub struct Settings {
     #[arg(long, default_value = "64MiB", value_parser = parse_bytes)]
     pub dirty_bytes: u64,
 
-    /// Kernel read-ahead, if this user may set it [default: 1MiB beside a minion, else 128KiB to 256KiB]
+    /// Kernel read-ahead, if this user may set it [default: 1MiB beside a minion, else 128KiB]
     #[arg(long, value_parser = parse_bytes)]
     pub read_ahead: Option<u64>,
 
