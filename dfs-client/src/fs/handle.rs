@@ -129,6 +129,11 @@ impl OpenFile {
         self.file.is_paged(since)
     }
 
+    /// Whether the cache holder surely has none of the file's data.
+    pub fn has_no_pages(&self) -> bool {
+        self.file.has_no_pages()
+    }
+
     /// Whether this is the client's only handle of the file.
     pub fn is_alone(&self) -> bool {
         self.file.is_alone()

@@ -75,13 +75,14 @@ impl Written {
         {
             return at == self.offset && !is_padded;
         }
-        let since = self.arrived.elapsed();
-        if is_padded
-            || self
-                .replaces
-                .as_ref()
-                .is_some_and(|file| file.is_paged(since))
-        {
+        let (since, direct) = (self.arrived.elapsed(), self.replaces.as_ref());
+        if !is_padded && direct.is_some_and(|file| file.has_no_pages()) {
+            if at != self.offset {
+                self.invalidator.attributes(self.inode);
+            }
+            return true;
+        }
+        if is_padded || direct.is_some_and(|file| file.is_paged(since)) {
             return false;
         }
         let now = self.invalidator.pages_dropped(self.inode);

@@ -108,6 +108,7 @@ impl File {
         let mut state = self.state.lock();
         if are_dropped && state.pages.drops_all() {
             state.origins.clear();
+            state.pages.note_dropped();
         }
         state.lease.end_recall(lease);
         state.pages.end_recall();

@@ -64,6 +64,10 @@ impl File {
         self.state.lock().pages.note_read(range, self.core.now());
     }
 
+    pub(crate) fn has_no_pages(&self) -> bool {
+        self.state.lock().pages.are_absent()
+    }
+
     /// Whether the kernel may have read pages that are replaced by a write that arrived `since`
     /// ago.
     pub(crate) fn is_paged(&self, since: Duration) -> bool {

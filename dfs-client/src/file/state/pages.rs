@@ -16,10 +16,21 @@ struct Read {
     awaited: Duration,
 }
 
+/// Whether the kernel has any page of the file.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    #[default]
+    Possible,
+    /// An invalidation runs, and no request has been in flight since its start.
+    Ending,
+    Excluded,
+}
+
 /// The kernel's use of a file's pages.
 #[derive(Debug, Default)]
 pub(crate) struct KernelPages {
     read_at: Option<Duration>,
+    presence: Presence,
     /// Writes that are not yet acknowledged.
     waiting: Vec<Write>,
     reads: Vec<Read>,
@@ -36,8 +47,13 @@ impl KernelPages {
         self.read_at
     }
 
+    /// Whether the kernel has dropped all pages, and has neither read nor written one since.
+    pub(crate) fn are_absent(&self) -> bool {
+        self.presence == Presence::Excluded
+    }
+
     pub(crate) fn note_read(&mut self, range: FileRange, now: Duration) {
-        self.read_at = Some(now);
+        (self.read_at, self.presence) = (Some(now), Presence::Possible);
         self.waiting.iter_mut().for_each(|one| one.note_read(range));
         // An earlier read of these pages was interrupted, and no longer holds them.
         self.reads.retain(|one| one.pages.overlap(range).is_empty());
@@ -45,7 +61,7 @@ impl KernelPages {
 
     /// Registers a read in flight and returns its number.
     pub(crate) fn begin_read(&mut self, range: FileRange) -> u64 {
-        self.waited += 1;
+        (self.waited, self.presence) = (self.waited + 1, Presence::Possible);
         self.reads.push(Read {
             number: self.waited,
             pages: filled_by(range),
@@ -76,7 +92,7 @@ impl KernelPages {
 
     /// Registers a pending write and returns its number.
     pub(crate) fn begin_write(&mut self, range: FileRange) -> u64 {
-        self.waited += 1;
+        (self.waited, self.presence) = (self.waited + 1, Presence::Possible);
         self.waiting.push(Write {
             number: self.waited,
             range,
@@ -114,6 +130,9 @@ impl KernelPages {
 
     /// Queues the whole file for invalidation. A second call for one recall has no effect.
     pub(crate) fn begin_invalidation(&mut self, leased: bool) {
+        if self.invalidation.is_none() && self.reads.is_empty() && self.waiting.is_empty() {
+            self.presence = Presence::Ending;
+        }
         self.invalidation
             .get_or_insert_with(|| Invalidation::everything(leased));
     }
@@ -209,12 +228,63 @@ impl KernelPages {
         self.invalidation.as_ref().is_some_and(|all| all.is_stuck)
     }
 
+    /// Records that the invalidation has dropped every page.
+    pub(crate) fn note_dropped(&mut self) {
+        if self.presence == Presence::Ending {
+            self.presence = Presence::Excluded;
+        }
+    }
+
     pub(crate) fn end_recall(&mut self) {
+        if self.presence == Presence::Ending {
+            self.presence = Presence::Possible;
+        }
         self.recalls += u64::from(self.invalidation.take().is_some());
     }
 
     /// Returns the number of completed invalidations.
     pub(crate) fn recalls(&self) -> u64 {
         self.recalls
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        /// A request leaves a page at any time until its end, and an invalidation drops only the earlier ones.
+        #[test]
+        fn pages_count_as_absent_only_if_no_request_can_have_left_one(
+            steps in prop::collection::vec(0..7, 1..40),
+        ) {
+            let (mut pages, range) = (KernelPages::default(), FileRange::of(0, 4096));
+            let (mut flying, mut has_old, mut has_new) = (Vec::new(), true, false);
+            for step in steps {
+                match step {
+                    0 => flying.push(pages.begin_read(range)),
+                    1 => flying.push(pages.begin_write(range)),
+                    2 => for number in flying.drain(..) {
+                        pages.end_read(number);
+                        pages.end_write(number);
+                    },
+                    3 if flying.is_empty() => pages.note_read(range, Duration::ZERO),
+                    4 if !pages.is_invalidating() => {
+                        pages.begin_invalidation(true);
+                        (has_old, has_new) = (has_old || has_new, false);
+                    }
+                    5 if pages.is_invalidating() => {
+                        pages.note_dropped();
+                        pages.end_recall();
+                        has_old = false;
+                        prop_assert_eq!(pages.are_absent(), !has_new);
+                    }
+                    _ => pages.end_recall(),
+                }
+                has_new |= !flying.is_empty() || step == 3;
+                prop_assert!(!pages.are_absent() || !has_old && !has_new);
+            }
+        }
     }
 }
