@@ -22,6 +22,16 @@ const ADVICE: &str = "\
 Slower rows are expected on hard disks and on networks of 1 Gbit/s (110 MiB/s).
 Otherwise, `dfs status` shows faults and repairs, and `dfs top` shows other load.";
 
+/// Only the packages' profile aborts on a panic.
+const BUILD: &str = match cfg!(panic = "abort") {
+    true => "",
+    false => {
+        "\
+This is the quick build of dfs, which can be half as fast as the packages.
+Measure a package instead, or `cargo install --profile dist`.\n\n"
+    }
+};
+
 pub(super) struct Report {
     pub(super) directory: String,
     pub(super) is_dfs: bool,
@@ -88,7 +98,7 @@ impl Report {
             ),
         };
         format!(
-            "{} {summary}.\n\n{}\n{advice}{METHOD}\nThe large file had {} MiB, and its write includes fsync.",
+            "{} {summary}.\n\n{}\n{advice}{BUILD}{METHOD}\nThe large file had {} MiB, and its write includes fsync.",
             self.directory,
             table.render(),
             thousands(self.samples[0].count),
@@ -108,7 +118,12 @@ impl Report {
             })
         };
         let results: Vec<Value> = self.rows().map(result).collect();
-        json!({ "directory": self.directory, "dfs": self.is_dfs, "results": results })
+        json!({
+            "directory": self.directory,
+            "dfs": self.is_dfs,
+            "quick_build": !BUILD.is_empty(),
+            "results": results,
+        })
     }
 }
 

@@ -15,7 +15,8 @@ fn cargo_installs_one_program_that_runs_a_cluster() {
     let install = format!(
         r#"ulimit -S -v unlimited; cd {:?}/..; top=$PWD
         [ -z "${{CARGO_TARGET_DIR:-}}" ] || CARGO_TARGET_DIR=$(realpath -m "$CARGO_TARGET_DIR")
-        cd {:?}; cargo install --git "file://$top" dfs-cli --root "$PWD"; test "$(ls bin)" = dfs"#,
+        cd {:?}; cargo install --profile dist --git "file://$top" dfs-cli --root "$PWD"
+        test "$(ls bin)" = dfs"#,
         env!("CARGO_MANIFEST_DIR"),
         folder.path()
     );
