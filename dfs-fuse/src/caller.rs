@@ -21,6 +21,9 @@ const EXITING_WAIT: Duration = Duration::from_secs(10);
 /// The wait of a caller outside the mount's pid namespace after any signal. It outlasts a failover.
 const HIDDEN_WAIT: Duration = Duration::from_secs(20);
 
+/// How often the mount looks whether a caller has begun to wait.
+const SLEEP_LOOKS: u32 = 4;
+
 /// The flag of an exiting thread in field 9 of proc_pid_stat(5).
 const PF_EXITING: u32 = 4;
 
@@ -160,6 +163,26 @@ pub(crate) fn is_walking() -> bool {
     let user = Program::current().filter(|program| program.uid != 0);
     let stack = user.and_then(|program| procfs::read(program.id, "stack"));
     stack.is_some_and(|stack| stack.contains("link_path_walk"))
+}
+
+/// Whether the current request belongs to a permission check, which shows its caller no attribute.
+/// `false` if the mount cannot read the caller's kernel stack.
+pub(crate) fn only_checks() -> bool {
+    let Some(thread) = Program::current().map(|program| program.id) else {
+        return false;
+    };
+    // The stack of a running thread may be that of its last request. A sleeping one stays until the reply.
+    for _ in 0..SLEEP_LOOKS {
+        match procfs::state(thread) {
+            Some('R') => std::thread::yield_now(),
+            Some(_) => {
+                let stack = procfs::read(thread, "stack");
+                return stack.is_some_and(|stack| stack.contains(" fuse_permission+"));
+            }
+            None => break,
+        }
+    }
+    false
 }
 
 #[cfg(test)]

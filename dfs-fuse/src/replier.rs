@@ -212,6 +212,18 @@ impl Replier {
         self.send(reply, &current, left);
     }
 
+    /// Answers the getattr of a permission check in a hot directory. Its times may be stale, so the kernel
+    /// must not cache it. Returns the unused reply on a miss.
+    pub(crate) fn try_permissions<R: AttrReply>(&self, reply: R, inode: InodeId) -> Option<R> {
+        let cache_grant = self.dfs.cache_grant();
+        let known = cache_grant.permissions(inode);
+        let Some(known) = known.filter(|_| !cache_grant.is_superseded(inode)) else {
+            return Some(reply);
+        };
+        self.send(reply, &known, Duration::ZERO);
+        None
+    }
+
     /// Answers a getattr from the cache. Returns the unused reply on a miss.
     pub(crate) fn try_attributes<R: AttrReply>(&self, reply: R, inode: InodeId) -> Option<R> {
         let cache_grant = self.dfs.cache_grant();

@@ -151,6 +151,14 @@ impl CacheGrant<'_> {
             .then(|| self.dfs.overlaid(attr).size)
     }
 
+    /// Returns earlier attributes of a [hot](Dfs::is_hot) directory, if their owner and mode are still leased.
+    pub fn permissions(&self, inode: InodeId) -> Option<Attr> {
+        let attrs = &self.dfs.core.attrs;
+        let (known, _) = attrs.permissions(inode, self.now)?;
+        let attr = attrs.old_attr(inode)?;
+        (known.ownership == (attr.uid, attr.gid, attr.mode)).then_some(attr)
+    }
+
     /// Whether the absence of this access-control list may be cached.
     pub fn has_no_acl(&self, inode: InodeId, kind: AclKind) -> bool {
         if let Some((attr, _)) = self.attr(inode) {

@@ -13,6 +13,7 @@ use crate::{
     retries, top,
 };
 use dfs_client::{Dfs, Error};
+use dfs_host::task;
 use dfs_proto::{
     attr::{Attr, SetAttr, SetTime},
     error::FsError,
@@ -51,12 +52,26 @@ impl Adapter {
                 None => return self.answers.metrics.hit(asked),
             }
         }
+        let only_checks = self.dfs.is_hot(asked.inode)
+            && !self.follower.is_due(asked.inode, &step)
+            && caller::only_checks();
+        if only_checks {
+            match self.replier.try_permissions(reply, asked.inode) {
+                Some(unused) => reply = unused,
+                None => return self.answers.metrics.hit(asked),
+            }
+        }
         let ownership = |attr: &Attr| (attr.uid, attr.gid, attr.mode);
         let before = self.dfs.last_known(asked.inode).as_ref().map(ownership);
         let (root, follower) = (self.root.clone(), self.follower.clone());
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let work = async move {
             let mut attr = root.getattr(asked.inode).await?;
+            if only_checks && dfs.is_hot(asked.inode) {
+                // This leases the permissions for the next check, which this one need not await.
+                let dfs = dfs.clone();
+                task::spawn(async move { drop(dfs.hot_acl(asked.inode).await) });
+            }
             if follower.is_due(asked.inode, &step) {
                 Box::pin(follower.prepare(asked.inode, step)).await;
             }

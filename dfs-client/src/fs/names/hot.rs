@@ -16,20 +16,23 @@ use dfs_proto::{
 use std::sync::Arc;
 
 impl Dfs {
+    /// Whether an inode is a directory that has no lease and no unsent change.
+    pub fn is_hot(&self, inode: InodeId) -> bool {
+        let (attrs, master) = (&self.core.attrs, &self.core.master);
+        let is_sent = |session: Arc<Session>| session.window.unapplied(Some(inode)).is_none();
+        (attrs.old_attr(inode)).is_some_and(|attr| attr.kind == FileKind::Directory)
+            && attrs.lease_of(inode, self.now()).is_none()
+            && master.live_session().is_some_and(is_sent)
+            && !master.backlog.is_pending()
+    }
+
     /// Returns the leased permissions of a directory that has no other lease.
     pub(in crate::fs) async fn hot_permissions(
         &self,
         inode: InodeId,
     ) -> Option<(Permissions, Source)> {
         let (attrs, master) = (&self.core.attrs, &self.core.master);
-        let is_hot = attrs.old_attr(inode)?.kind == FileKind::Directory
-            && attrs.lease_of(inode, self.now()).is_none()
-            && master
-                .live_session()?
-                .window
-                .unapplied(Some(inode))
-                .is_none()
-            && !master.backlog.is_pending();
+        let is_hot = self.is_hot(inode);
         if is_hot && attrs.permissions(inode, self.now()).is_none() {
             let Reply { source, answer, .. } = Box::pin(master.permissions(inode)).await?;
             attrs.learn_permissions(inode, answer, source, self.now());

@@ -336,3 +336,44 @@ fn stats_of_a_whole_directory_take_few_lookups() {
     assert!(sum(&calls) < 2500, "{calls:?}");
     counted.cluster.end();
 }
+
+mod as_root {
+    use super::*;
+    use std::os::unix::fs::MetadataExt;
+
+    /// Creates directories in `shared` from both mounts in turns. Each is seen at once by `stat` if `checks`.
+    fn take_turns(shared: &[PathBuf; 2], round: &mut u32, checks: bool) {
+        for turn in 0..40 {
+            *round += 1;
+            fs::create_dir(shared[turn % 2].join(round.to_string())).expect("is made");
+            if checks {
+                let seen = shared
+                    .each_ref()
+                    .map(|one| fs::metadata(one).expect("exists"));
+                let [ours, theirs] = seen.map(|one| (one.nlink(), one.mtime(), one.mtime_nsec()));
+                assert_eq!((ours, ours.0), (theirs, u64::from(*round) + 2));
+            }
+        }
+    }
+
+    #[test]
+    fn permission_checks_in_a_hot_directory_are_local_and_stat_and_chmod_stay_exact() {
+        let (counted, mut round) = (Counted::new(), 0);
+        let shared = counted.paths.each_ref().map(|path| path.join("shared"));
+        fs::create_dir(&shared[0]).expect("is made");
+        wait::until(wait::PATIENCE, "the directory is hot", || {
+            let calls = counted.during(1, || take_turns(&shared, &mut round, false));
+            calls.get("getattr").is_none_or(|calls| *calls < 10)
+        });
+        take_turns(&shared, &mut round, true);
+        let [ours, theirs] = &shared;
+        shell::ok(&format!(
+            "user() {{ setpriv --reuid=2000 --regid=2000 --clear-groups \"$@\"; }}; cd {ours:?}
+            heat() {{ mkdir $(for n in $(seq 9); do echo $1-a$n {theirs:?}/$1-b$n; done); }}
+            for n in $(seq 10); do
+                chmod 777 {theirs:?}; heat open$n; user touch yes$n
+                chmod 755 {theirs:?}; heat closed$n; if user touch no$n; then exit 1; fi
+            done"
+        ));
+    }
+}
