@@ -57,11 +57,13 @@ def play_round(cluster: Cluster, part: str, seed: int) -> int:
     name, conflicts = f"{cluster.folder.name}-{seed}", Path(cluster.mounts[0], "dfs-conflicts")
     roots, before = [f"{mount}/{name}" for mount in cluster.mounts], set(conflicts.glob("*"))
     os.mkdir(roots[0])
-    began = time.monotonic()
+    began, expired = time.monotonic(), cluster.expired_waits()
     code = PARTS[part][0](cluster, roots, seed)
     if (took := time.monotonic() - began) > 5 and part == "once":
         print(f"slow, {took:.0f} s: {last_step()}")
     require(set(conflicts.glob("*")) == before, "changes were set aside")
+    if part == "once":
+        require(not (new := cluster.expired_waits() - expired), f"without a mishap: {list(new)}")
     if not code:
         announce(f"{part} {seed}: the removal of its files")
         shutil.rmtree(roots[0])

@@ -107,6 +107,11 @@ class Cluster:
         kill(self.daemon([*leaders, "master"][0]))
         self.up()
 
+    def expired_waits(self) -> set[str]:
+        """The log lines of the waits for the kernel that have reached their limit."""
+        logs = [log.read_text(errors="replace") for log in self.folder.glob("mount-*.log")]
+        return {line for log in logs for line in log.splitlines() if "a wait for the kernel has expired" in line}
+
     def abort(self) -> None:
         """Aborts the connections, because no signal ends the processes of a hung mount."""
         for point in [*self.mounts, f"{self.folder}/up"] * self.is_own:

@@ -154,7 +154,9 @@ impl Adapter {
         // The kernel announces a write or fallocate that drops privileges with an empty setattr.
         let kills = set.kill_privileges && set.mode.is_none();
         let outsider = kills.then(|| self.outsider(request, inode)).flatten();
+        let held = self.holds_directory(asked.inode);
         let work = async move {
+            let _held = held;
             if cut.is_none() {
                 squash.check(asked.inode, Need::Set(&set)).await?;
             }

@@ -6,10 +6,10 @@ mod retry;
 
 use super::shared::{Adapter, asked, caller, done, named};
 use super::squash::Need;
-use crate::{answer::Request as Asked, attr, metrics::Verb, top};
+use crate::{answer::Request as Asked, attr, forget::Holds, metrics::Verb, top};
 use dfs_client::{Dfs, Error, Naming, OpenFile, absence};
 use dfs_proto::{
-    attr::Attr,
+    attr::{Attr, FileKind},
     change::{Caller, Make, Remover, RenameMode},
     id::InodeId,
     name::Name,
@@ -136,6 +136,22 @@ impl Adapter {
         }
     }
 
+    /// Marks the directories that the kernel has locked to remove or rename these entries.
+    fn holds_with_entries(&self, entries: &[(InodeId, &Name)]) -> Holds {
+        let below = |(parent, name): &(InodeId, &Name)| {
+            self.invalidator.places().at(&(*parent, (*name).clone()))
+        };
+        let parents = entries.iter().map(|(parent, _)| *parent);
+        let all = Vec::from_iter(parents.chain(entries.iter().filter_map(below)));
+        self.invalidator.holds(all)
+    }
+
+    /// Marks a directory that the kernel has locked to change its attributes.
+    pub(super) fn holds_directory(&self, inode: InodeId) -> Option<Holds> {
+        let is_directory = self.dfs.last_known(inode)?.kind == FileKind::Directory;
+        is_directory.then(|| self.invalidator.holds(vec![inode]))
+    }
+
     /// Creates an inode under a name.
     pub(super) fn make(
         &self,
@@ -185,7 +201,7 @@ impl Adapter {
         };
         let (dfs, is_rmdir) = (self.dfs.clone(), asked.verb == Verb::Rmdir);
         let forget = self.hide_from_listings(asked.inode, name.clone());
-        let held = self.invalidator.holds(vec![asked.inode]);
+        let held = self.holds_with_entries(&[(asked.inode, &name)]);
         let target = (!is_rmdir).then(|| self.pinnable(asked.inode, &name));
         let references = self.replier.references.clone();
         let (removers, clock) = (self.removers.clone(), self.reader.clock.clone());
@@ -252,7 +268,7 @@ impl Adapter {
         let (asked, to) = (asked(Verb::Rename, parent), top::inode(new_parent));
         let invalidate_listings = self.invalidate_listings([asked.inode, to]);
         let (dfs, squash) = (self.dfs.clone(), self.squash());
-        let held = self.invalidator.holds(vec![asked.inode, to]);
+        let held = self.holds_with_entries(&[(asked.inode, &name), (to, &new_name)]);
         let (replier, moved) = (self.replier.clone(), new_name.clone());
         let exchanges = mode == RenameMode::Exchange;
         let exchanged = exchanges.then(|| name.clone());

@@ -4,6 +4,7 @@
 //! can overtake it on another thread. FUSE has no barrier, so the request threads are observed in /proc:
 //! a thread that sleeps on the device has found the queue empty and holds no request.
 
+use super::expiries::{self, Wait};
 use crate::handoff::Handoff;
 use dfs_host::procfs;
 use std::{fs, sync::Arc, time::Duration};
@@ -21,7 +22,10 @@ pub(super) async fn drain(handoff: Option<Arc<Handoff>>) {
     let threads = request_threads();
     // The first pass shows that the requests have left the queue, the second that they are dispatched.
     for thread in threads.iter().chain(&threads) {
-        while !is_idle(thread) && Instant::now() < until {
+        while !is_idle(thread) {
+            if Instant::now() >= until {
+                return expiries::note(Wait::Releases);
+            }
             sleep(POLL_INTERVAL).await;
         }
     }

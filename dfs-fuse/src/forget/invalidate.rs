@@ -2,20 +2,23 @@
 //!
 //! Attributes are invalidated inline: that notification takes no lock that an operation could hold.
 //! Page invalidation waits for page locks, and entry invalidation for the directory lock. Both run
-//! on separate threads, never on a request thread. A recall does not wait for a directory that a
-//! local operation holds, because that operation may be waiting for the recalling change.
+//! on separate threads, never on a request thread.
 //!
 //! The kernel applies an entry or setattr reply slightly later, in the calling task. Inodes with
 //! such a recent reply are therefore invalidated twice: at once, and after the task's next request or
 //! [`APPLY_DELAY`]. The kernel itself discards a getattr reply that an invalidation overtook (see `looks`).
 
 mod directories;
-mod holds;
+mod names;
 mod sizes;
 
+pub(crate) use names::Holds;
+
+use self::names::{NAME_WAIT, NAMES_WAIT, Names};
 use super::{
-    call::{Call, Sender},
+    call::Call,
     drain::drain,
+    expiries::{self, Wait},
     kernel::{Entries, Kernel},
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
     places::Places,
@@ -31,19 +34,17 @@ use futures::{
     future::{BoxFuture, join_all},
     stream::{BoxStream, unfold},
 };
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::HashMap,
     fs::File,
     io,
     sync::{Arc, OnceLock},
     thread,
     time::Duration,
 };
-use tokio::{
-    sync::oneshot,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 /// The whole file.
 const ALL: FileRange = FileRange {
@@ -53,21 +54,6 @@ const ALL: FileRange = FileRange {
 
 /// A negative offset invalidates only the attributes.
 const ATTRIBUTES_ONLY: i64 = -1;
-
-/// Maximum time that a lock of the kernel may block the invalidation of a few names, and of all names.
-/// Its holder is a request of this mount, which may be waiting for the recall.
-const NAME_WAIT: Duration = Duration::from_secs(1);
-const NAMES_WAIT: Duration = Duration::from_secs(5);
-
-/// [`NAME_WAIT`] for a write, and while this mount changes another directory. A rename that waits for
-/// that one holds its other directory without a request.
-const CHANGING_WAIT: Duration = Duration::from_millis(50);
-
-/// Interval between checks whether a directory is held.
-const HELD_POLL: Duration = Duration::from_millis(5);
-
-/// Entry invalidation threads; several, so that one locked directory does not block the rest.
-const NAME_THREADS: usize = 4;
 
 /// Maximum wait of an open for reads. The kernel then drops the pages itself.
 const READS_WAIT: Duration = Duration::from_secs(1);
@@ -83,10 +69,11 @@ struct Shared {
     kernel: OnceLock<Kernel>,
     entries: Entries,
     handoff: OnceLock<Arc<Handoff>>,
-    work: Mutex<Work>,
-    wake_names: Condvar,
-    /// Directories locked by operations of this mount, with the number of operations.
-    held: Mutex<HashMap<InodeId, u32>>,
+    names: Names,
+    /// The inodes whose pages a thread is invalidating, and whether it must do so again. Each has its
+    /// own thread, because a read can block it for hours.
+    pages: Mutex<HashMap<InodeId, bool>>,
+    stopped: CancellationToken,
     /// The file of each truncation in progress.
     resizing: Mutex<Vec<InodeId>>,
     places: Mutex<Places>,
@@ -96,31 +83,6 @@ struct Shared {
     /// Held shared from the choice of a size until the kernel has it.
     raising: tokio::sync::RwLock<()>,
 }
-
-/// Queued invalidations.
-#[derive(Debug, Default)]
-struct Work {
-    /// The inodes whose pages a thread is invalidating, and whether it must do so again. Each has its
-    /// own thread, because a read can block it for hours.
-    pages: HashMap<InodeId, bool>,
-    names: VecDeque<Names>,
-    /// Number of threads that are invalidating entries in held directories.
-    held_up: usize,
-    /// Number of threads that are invalidating entries.
-    busy: usize,
-    stopped: bool,
-}
-
-#[derive(Debug)]
-struct Names {
-    parent: InodeId,
-    names: Vec<Name>,
-    sender: Arc<Sender>,
-    done: oneshot::Sender<()>,
-}
-
-/// A queued entry invalidation: its directory, its thread and its completion.
-type Queued = (InodeId, Arc<Sender>, oneshot::Receiver<()>);
 
 impl Invalidator {
     /// Attaches the notifier and starts the threads.
@@ -138,11 +100,8 @@ impl Invalidator {
         if self.shared.kernel.set(kernel).is_err() {
             return Ok(());
         }
-        (0..NAME_THREADS).try_for_each(|_| {
-            let shared = self.shared.clone();
-            let thread = thread::Builder::new().name("forget-names".to_owned());
-            thread.spawn(move || shared.name_loop()).map(drop)
-        })
+        self.shared.edit_names(|_| {});
+        Ok(())
     }
 
     /// Bounds the timeout of every entry in a reply.
@@ -257,13 +216,13 @@ impl Invalidator {
 
     /// Queues an invalidation of the pages and attributes of `inode`.
     pub(crate) fn pages(&self, inode: InodeId) {
-        if self.shared.work.lock().pages.insert(inode, true).is_some() {
+        if self.shared.pages.lock().insert(inode, true).is_some() {
             return;
         }
         let shared = self.shared.clone();
         let thread = thread::Builder::new().name("forget-pages".to_owned());
         if let Err(error) = thread.spawn(move || shared.page_loop(inode)) {
-            self.shared.work.lock().pages.remove(&inode);
+            self.shared.pages.lock().remove(&inode);
             tracing::error!(%inode, "no thread invalidates the pages; reads may be stale: {error}");
         }
     }
@@ -284,18 +243,6 @@ impl Invalidator {
             self.shared.looks.note_begun(inode);
         }
         invalidated
-    }
-
-    /// Whether all entry invalidations so far are complete.
-    pub(crate) fn has_no_names(&self) -> bool {
-        let work = self.shared.work.lock();
-        work.names.is_empty() && work.busy == 0
-    }
-
-    /// Stops the threads.
-    pub(crate) fn stop(&self) {
-        self.shared.work.lock().stopped = true;
-        self.shared.wake_names.notify_all();
     }
 }
 
@@ -333,7 +280,11 @@ impl CacheHolder for Invalidator {
         Box::pin(async move {
             let (mut call, since) = (shared.drop_range(inode, range), Instant::now());
             while !call.completes().await {
-                if !shared.looks.holds(inode, range) || since.elapsed() >= READS_WAIT {
+                if !shared.looks.holds(inode, range) {
+                    return false;
+                }
+                if since.elapsed() >= READS_WAIT {
+                    expiries::note(Wait::Reads);
                     return false;
                 }
             }
@@ -421,102 +372,18 @@ impl Shared {
         }
         // Force a lookup, because the kernel checks a setattr against its cached owner.
         (places.iter()).for_each(|(parent, name)| names(*parent, vec![name.clone()]));
-        let are_writes = !recalls.is_empty() && recalls.iter().all(|recall| recall.content);
-        let within = match self.held.lock().is_empty() && !are_writes {
-            true => NAME_WAIT,
-            false => CHANGING_WAIT,
-        };
-        self.await_names(queued, within).await;
-    }
-
-    /// Waits for queued entry invalidations, except in directories that are or become locally held.
-    /// Only the time in which the kernel blocks them counts towards `within`.
-    async fn await_names(&self, queued: Vec<Queued>, within: Duration) {
-        let mut blocked = Duration::ZERO;
-        for (parent, sender, mut done) in queued {
-            while !self.is_held(parent) && timeout(HELD_POLL, &mut done).await.is_err() {
-                if sender.is_blocked().unwrap_or_else(|| self.is_unserved()) {
-                    blocked += HELD_POLL;
-                    if blocked >= within {
-                        tracing::debug!(%parent, "names expire once their directory is unlocked");
-                        break;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Whether no thread is free to invalidate entries.
-    fn is_unserved(&self) -> bool {
-        let work = self.work.lock();
-        self.kernel.get().is_none() || work.stopped || work.busy == NAME_THREADS
-    }
-
-    fn is_held(&self, directory: InodeId) -> bool {
-        self.held.lock().contains_key(&directory)
-    }
-
-    /// Queues entry invalidations. The receiver signals completion.
-    fn name_soon(&self, parent: InodeId, names: Vec<Name>) -> Queued {
-        let sender = Arc::<Sender>::default();
-        let (done, invalidated) = oneshot::channel();
-        let names = Names {
-            parent,
-            names,
-            sender: sender.clone(),
-            done,
-        };
-        self.work.lock().names.push_back(names);
-        self.wake_names.notify_one();
-        (parent, sender, invalidated)
+        self.await_recalled(queued).await;
     }
 
     fn page_loop(&self, inode: InodeId) {
         loop {
-            let mut work = self.work.lock();
-            if work.stopped || work.pages.insert(inode, false) != Some(true) {
-                work.pages.remove(&inode);
+            let mut pages = self.pages.lock();
+            if self.stopped.is_cancelled() || pages.insert(inode, false) != Some(true) {
+                pages.remove(&inode);
                 return;
             }
-            drop(work);
+            drop(pages);
             self.notify_file(inode);
-        }
-    }
-
-    fn name_loop(&self) {
-        loop {
-            let mut work = self.work.lock();
-            while work.names.is_empty() && !work.stopped {
-                self.wake_names.wait(&mut work);
-            }
-            if work.stopped {
-                return;
-            }
-            // Held directories block their thread, so serve them last and leave one thread free.
-            let mut parents = work.names.iter().map(|names| names.parent);
-            let free = parents.position(|parent| !self.is_held(parent));
-            let held = usize::from(free.is_none());
-            if work.held_up + held == NAME_THREADS {
-                self.wake_names.wait_for(&mut work, HELD_POLL);
-                continue;
-            }
-            let next = work.names.remove(free.unwrap_or(0));
-            (work.held_up, work.busy) = (work.held_up + held, work.busy + 1);
-            drop(work);
-            let (Some(next), Some(kernel)) = (next, self.kernel.get()) else {
-                continue;
-            };
-            next.sender.begin();
-            for name in &next.names {
-                // ENOENT: the kernel has not cached the name. ENOTSUP: it caches no name.
-                if let Err(error) = kernel.expire(next.parent, name) {
-                    tracing::trace!(parent = %next.parent, "entry invalidation failed: {error}");
-                }
-            }
-            // The receiver may have timed out.
-            let _ = next.done.send(());
-            let mut work = self.work.lock();
-            (work.held_up, work.busy) = (work.held_up - held, work.busy - 1);
         }
     }
 
@@ -562,7 +429,11 @@ impl Shared {
                 .for_each(|one| shared.notify_listing(*one))
         };
         let (mut call, until) = (Call::start(notify, || {}), Instant::now() + within);
-        while !call.completes().await && Instant::now() < until {}
+        while !call.completes().await {
+            if Instant::now() >= until {
+                return expiries::note(Wait::Listing);
+            }
+        }
     }
 
     fn notify_listing(&self, directory: InodeId) {
@@ -592,7 +463,3 @@ impl Shared {
         }
     }
 }
-
-#[cfg(test)]
-#[path = "invalidate_tests.rs"]
-mod tests;

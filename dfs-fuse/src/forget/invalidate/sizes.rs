@@ -5,6 +5,7 @@
 //! Unlike a reply it drops no page, so all cached ones must be valid.
 
 use super::{Call, Invalidator, READS_WAIT};
+use crate::forget::expiries::{self, Wait};
 use dfs_proto::{attr::Attr, id::InodeId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -44,7 +45,7 @@ impl Invalidator {
 
     /// Whether an invalidation of all pages of a file is queued or running.
     pub(crate) fn is_dropping(&self, inode: InodeId) -> bool {
-        self.shared.work.lock().pages.contains_key(&inode)
+        self.shared.pages.lock().contains_key(&inode)
     }
 
     /// Whether this size needs [`Invalidator::drop_padding`] first.
@@ -94,7 +95,7 @@ impl Invalidator {
         let until = Instant::now() + READS_WAIT;
         while self.is_dropping(inode) {
             if Instant::now() >= until {
-                return;
+                return expiries::note(Wait::Reads);
             }
             sleep(Duration::from_millis(1)).await;
         }
