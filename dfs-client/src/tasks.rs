@@ -3,6 +3,7 @@
 //!
 //! All tasks stop with the client.
 
+mod events;
 pub(crate) mod late;
 mod probes;
 pub(crate) mod resume;
@@ -15,7 +16,6 @@ use self::resume::next_session;
 use crate::{
     error::Error,
     file::{
-        File, acquire,
         core::Core,
         progress::traffic,
         starved,
@@ -25,18 +25,12 @@ use crate::{
 };
 use dfs_proto::{
     change::{ACCESSES_MAX, Change},
-    id::InodeId,
-    session::{BadReplica, Event, Events, FLUSH_PROGRESSES, Recall},
+    session::{BadReplica, Event, Events, FLUSH_PROGRESSES},
 };
-use futures::future::{BoxFuture, FutureExt, join, join_all, join3};
-use std::{
-    collections::{HashMap, HashSet},
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use futures::future::{BoxFuture, FutureExt, join, join_all};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
-    task::coop::unconstrained,
     time::{MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -55,9 +49,6 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Interval between background syncs of committed data.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
-
-/// So many recalls of files at once come from an acquisition, which waits for their closes.
-const BULK_RECALLS_MIN: usize = 8;
 
 /// Interval between pings of ejected minions.
 const VISIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,7 +69,7 @@ impl StaleCache {
             return;
         }
         continue_files(core, table, session).await;
-        handle_events(
+        events::answer(
             core,
             table,
             (session, 0),
@@ -171,7 +162,7 @@ async fn watch(core: Arc<Core>, table: Arc<Table>, first: Arc<Session>, stale: O
                 finish_releases(&table, &events).await;
                 // Continue renewing, so that slow processing does not expire the session.
                 tokio::select! {
-                    () = handle_events(&core, &table, (&session, last), events, losses.clone()) => {}
+                    () = events::answer(&core, &table, (&session, last), events, losses.clone()) => {}
                     () = renew(&core, &table, &session, after, losses.clone()) => {}
                     () = window::limit_recall(&core, &session) => {}
                 }
@@ -245,190 +236,8 @@ async fn renew(
             let (core, table, session) = (core.clone(), table.clone(), session.clone());
             // This may be slow, and must continue after the renewal loop is cancelled.
             core.runtime.clone().spawn(async move {
-                commit_all(&core, &table, (&session, committed)).await;
+                events::commit_all(&core, &table, (&session, committed)).await;
             });
-        }
-    }
-}
-
-/// Commits the writes made under an earlier master, and reports that without waiting for
-/// invalidations. Other clients' invalidations may wait for this data, while this client waits for
-/// them.
-async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)) {
-    core.blocks.probe_chains();
-    window::release(session, None).await;
-    let files = table.all();
-    files.iter().for_each(|file| file.claim_is_over());
-    // Under tokio's budget, each poll of all files would advance only 128 of them.
-    unconstrained(join_all(files.iter().map(|file| file.commit_for_recall()))).await;
-    core.master.committed(session, last).await;
-}
-
-fn note_rewrites(core: &Core, events: &[Event]) {
-    for event in events {
-        if let Event::Recall(recall) = event
-            && recall.content
-        {
-            core.rewrites.lock().note(recall.inode, core.now());
-        }
-    }
-}
-
-/// Processes events. Returns only when all invalidations are complete, because the next poll
-/// acknowledges them.
-async fn handle_events(
-    core: &Core,
-    table: &Table,
-    (session, last): (&Session, u64),
-    events: Vec<Event>,
-    losses: watch::Receiver<u64>,
-) {
-    let mut recalls = Vec::new();
-    let mut shares = Vec::new();
-    let mut all = false;
-    note_rewrites(core, &events);
-    for event in events {
-        match event {
-            Event::Roster(roster) => core.minions.learn(roster),
-            Event::SealSoon(block) => core.blocks.seal_soon(block),
-            Event::Recall(recall) => recalls.push(recall),
-            Event::Share(inode, lease) => shares.push((inode, lease)),
-            Event::ReturnSpace => core.grants.recall(),
-            Event::LockContended(_) => {}
-            Event::Drain { release } => window::drain(core, session, release).await,
-            Event::ForgetAll => {
-                core.grants.recall();
-                all = true;
-                recalls.extend(revalidate::recalls_of_all(core, table).await);
-            }
-        }
-    }
-    if recalls.is_empty() && shares.is_empty() && !all {
-        return;
-    }
-    // Wait for closes in progress: they release locks that the master may still consider held.
-    let asked = recalls.iter().filter(|recall| recall.writes.is_some());
-    let asked = asked.map(|recall| recall.inode);
-    let mut asked: Vec<InodeId> = asked.chain(shares.iter().map(|share| share.0)).collect();
-    if all {
-        asked.extend(table.are_closing());
-    }
-    until_used(core, table, (&recalls, &shares), losses).await;
-    let recalled = recalls.iter().map(|recall| recall.inode);
-    let recalled: Vec<InodeId> = recalled.chain(shares.iter().map(|share| share.0)).collect();
-    acquire::yield_to_visitor(core, table, session, &recalled);
-    window::release(session, Some(&recalled)).await;
-    let (mut file_recalls, with_bytes) = begin_recalls(table, &recalls, shares);
-    if all {
-        commit_all(core, table, (session, last)).await;
-        core.forget_names().await;
-    }
-    let changed = recalls.iter().filter(|recall| recall.content);
-    let changed: Vec<InodeId> = changed.map(|recall| recall.inode).collect();
-    let forgotten = core.recalled(recalls, &with_bytes);
-    let recalled = HashSet::<InodeId>::from_iter(recalled);
-    let logged = table.log_recalled_opens(|inode| all || recalled.contains(&inode));
-    // An open in between has treated the file's pages as valid.
-    for file in changed.into_iter().filter_map(|inode| table.get(inode)) {
-        file.begin_recall(true);
-        let one = file_recalls.entry(file.inode);
-        let one = one.or_insert_with(|| FileRecall::of(file.clone()));
-        // The file may have been closed and reopened.
-        (one.file, one.changes) = (file, true);
-    }
-    let files = file_recalls.values();
-    let files = files.map(|one| one.file.give_up(one.changes, one.lease));
-    join3(forgotten, logged, unconstrained(join_all(files))).await;
-    if file_recalls.len() >= BULK_RECALLS_MIN {
-        table.awaited.notify_one();
-    }
-    for inode in asked {
-        table.until_closed(inode).await;
-    }
-}
-
-/// Blocks writes to the recalled open files, and merges the recalls of each. Also returns the inodes
-/// whose pages the kernel must invalidate.
-fn begin_recalls(
-    table: &Table,
-    recalls: &[Recall],
-    shares: Vec<(InodeId, u64)>,
-) -> (HashMap<InodeId, FileRecall>, HashSet<InodeId>) {
-    let mut file_recalls: HashMap<InodeId, FileRecall> = HashMap::new();
-    let mut with_bytes = HashSet::new();
-    for recall in recalls {
-        if let Some(file) = table.get(recall.inode) {
-            if file.begin_recall(recall.content) {
-                with_bytes.insert(recall.inode);
-            }
-            file.is_contended.store(recall.content, Ordering::Relaxed);
-            table.let_go(recall.inode);
-            let one = file_recalls
-                .entry(recall.inode)
-                .or_insert(FileRecall::of(file));
-            one.changes = true;
-            one.lease = one.lease.max(recall.writes);
-        }
-    }
-    for (inode, lease) in shares {
-        if let Some(file) = table.get(inode) {
-            file.begin_recall(false);
-            let one = file_recalls.entry(inode).or_insert(FileRecall::of(file));
-            one.lease = one.lease.max(Some(lease));
-        }
-    }
-    (file_recalls, with_bytes)
-}
-
-/// Waits briefly for recalled write leases to be used.
-async fn until_used(
-    core: &Core,
-    table: &Table,
-    (recalls, shares): (&[Recall], &[(InodeId, u64)]),
-    mut losses: watch::Receiver<u64>,
-) {
-    let recalled = recalls
-        .iter()
-        .filter_map(|recall| Some((recall.inode, recall.writes?, recall.content)));
-    let shared = shares.iter().map(|(inode, lease)| (*inode, *lease, false));
-    let used = recalled
-        .chain(shared)
-        .filter_map(|(inode, lease, claimed)| {
-            let file = table.get(inode);
-            if file.is_none() {
-                core.attrs.share(inode);
-            }
-            Some((file?, lease, claimed))
-        });
-    let used = used.map(|(file, lease, claimed)| async move {
-        match claimed {
-            true => file.until_used_up(lease).await,
-            false => file.until_used(lease).await,
-        }
-    });
-    let used = join_all(used);
-    tokio::select! {
-        _ = used => {}
-        // A grant in flight from a lost master will not arrive.
-        _ = losses.changed() => {}
-    }
-}
-
-/// The recall of one file.
-struct FileRecall {
-    file: Arc<File>,
-    /// The file is about to change.
-    changes: bool,
-    /// The number of the recalled write lease.
-    lease: Option<u64>,
-}
-
-impl FileRecall {
-    fn of(file: Arc<File>) -> FileRecall {
-        FileRecall {
-            file,
-            changes: false,
-            lease: None,
         }
     }
 }

@@ -76,6 +76,15 @@ pub enum Grant {
     Ids(Range<u64>),
     /// The `Rename` opens this regular file, if it moves it. Needs format level 13.
     Open(InodeId),
+    /// Like `Inode` or `Deferring`, for a `Make` that must follow deferred changes. Needs format level 14.
+    Following {
+        /// The fresh id.
+        inode: InodeId,
+        /// Whether the session may defer changes of the inode.
+        deferring: bool,
+        /// The number of the last of those changes.
+        after: u64,
+    },
 }
 
 /// An operation on the tables.

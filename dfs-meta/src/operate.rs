@@ -130,6 +130,12 @@ fn names(
             mode,
             caller,
         } => {
+            if let Grant::Following { after, .. } = grant
+                && outbox::delivered(txn, session)? < *after
+            {
+                let why = "the deferred changes before this one are missing";
+                return Err(FsError::Invalid(why.to_owned()));
+            }
             let request = make::Request {
                 session,
                 inode: granted_inode(grant)?,
@@ -137,7 +143,14 @@ fn names(
                 what,
                 mode: *mode,
                 caller: *caller,
-                deferring: matches!(grant, Grant::Deferring(_)),
+                deferring: matches!(
+                    grant,
+                    Grant::Deferring(_)
+                        | Grant::Following {
+                            deferring: true,
+                            ..
+                        }
+                ),
             };
             make::make(txn, now, request, name)
         }
@@ -297,7 +310,9 @@ fn lease_ids(txn: &mut Txn<'_>, session: SessionId, grant: &Grant) -> Result<Cha
 
 fn granted_inode(grant: &Grant) -> Result<InodeId, FsError> {
     match grant {
-        Grant::Inode(inode) | Grant::Deferring(inode) => Ok(*inode),
+        Grant::Inode(inode) | Grant::Deferring(inode) | Grant::Following { inode, .. } => {
+            Ok(*inode)
+        }
         _ => Err(no_grant("inode")),
     }
 }

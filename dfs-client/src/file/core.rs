@@ -16,6 +16,7 @@ use dfs_proto::{
     session::{BadReplica, Recall},
     wire::Keyring,
 };
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use std::{
     collections::{HashSet, VecDeque},
@@ -159,8 +160,8 @@ impl Core {
         Ok((Arc::new(core), bad_replicas))
     }
 
-    /// Invalidates all names and attributes, here and in the cache holder.
-    pub(crate) async fn forget_names(&self) {
+    /// Invalidates all names and attributes. The future completes when the cache holder has done so too.
+    pub(crate) fn forget_names(&self) -> BoxFuture<'static, ()> {
         let (inodes, names) = {
             let _no_grants = self.gate.write();
             let known = (self.attrs.inodes(), self.attrs.names());
@@ -168,7 +169,7 @@ impl Core {
             self.negative_cache.doubt_all();
             known
         };
-        self.cache_holder.forget_all(inodes, names).await;
+        self.cache_holder.forget_all(inodes, names)
     }
 
     /// Invalidates the recalled entries. The future completes when the cache holder has done so

@@ -35,6 +35,8 @@ pub(crate) struct Window {
     state: Mutex<WindowState>,
     /// The number of the last applied change.
     applied: watch::Sender<u64>,
+    /// The last change of the newest batch that has left for the master.
+    pub(crate) sent: watch::Sender<u64>,
     /// Signals that the next batch may be due earlier.
     due: Notify,
     /// Signals that there are inodes to close.
@@ -56,6 +58,7 @@ impl Window {
                 awaited: 0,
             }),
             applied: watch::Sender::new(last),
+            sent: watch::Sender::new(last),
             due: Notify::new(),
             closable: Notify::new(),
 
@@ -102,6 +105,18 @@ impl Window {
     /// Returns the newest unapplied change, of all inodes or of the one that a request is `about`.
     pub(crate) fn unapplied(&self, about: Option<InodeId>) -> Option<u64> {
         self.lock().queue.unapplied(about)
+    }
+
+    /// Returns the newest unapplied change, if a create in `directory` depends on none except for their order.
+    pub(crate) fn passable(&self, directory: InodeId) -> Option<u64> {
+        let queue = &self.lock().queue;
+        let keeps_names = |entry: &Entry| {
+            let change = &entry.step.deferred.change;
+            matches!(change, Change::Commit { .. } | Change::SetAttr { .. })
+        };
+        let is_passable =
+            queue.unapplied(Some(directory)).is_none() && queue.entries().all(keeps_names);
+        queue.unapplied(None).filter(|_| is_passable)
     }
 
     /// Hastens change `number` and waits until it is applied or in the backlog.

@@ -155,6 +155,7 @@ async fn send_round(
                 inode: None,
                 change,
             });
+            session.window.sent.send_replace(last);
             core.master.batch(
                 (session, round),
                 reports

@@ -62,6 +62,7 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
             matches!(
                 reply,
                 To::Change(Ok(_))
+                    | To::Create(Ok(_))
                     | To::RenameAndOpen(Ok(_))
                     | To::Batch(Ok(_))
                     | To::Acquire(Ok(_))

@@ -8,9 +8,9 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
     use MasterRequest as Asked;
     Some(match asked {
         Asked::OpenSession { .. } | Asked::Statfs { .. } | Asked::SquashesRoot {} => return None,
-        Asked::Change { ticket, change } | Asked::RenameAndOpen { ticket, change, .. } => {
-            (ticket.session, verb(change))
-        }
+        Asked::Change { ticket, change }
+        | Asked::Create { ticket, change, .. }
+        | Asked::RenameAndOpen { ticket, change, .. } => (ticket.session, verb(change)),
         Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
         Asked::Late { session, .. } => (*session, Verb::Batch),
         Asked::Acquire { ticket, .. } | Asked::Hold { ticket, .. } => {
@@ -26,7 +26,9 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         | Asked::DescribeMount { session, .. }
         | Asked::ReportUsers { session, .. }
         | Asked::Confirm { session } => (*session, Verb::Events),
-        Asked::Committed { session, .. } => (*session, Verb::Committed),
+        Asked::Committed { session, .. } | Asked::ShareAhead { session, .. } => {
+            (*session, Verb::Committed)
+        }
         Asked::Lookup { session, .. } => (*session, Verb::Lookup),
         Asked::Parent { session, .. } => (*session, Verb::Parent),
         Asked::Getattr { session, .. }

@@ -38,6 +38,16 @@ fn is_reset(change: &Change) -> bool {
     )
 }
 
+/// The further request that comes with a change.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Extra {
+    Nothing,
+    /// A rename may open this file.
+    Open(InodeId),
+    /// A create follows the deferred changes up to this number, and asks to defer those of its file.
+    After(u64),
+}
+
 impl Leader {
     /// Completes and applies a session's change, and returns once its outcome is known. `gone` is
     /// cancelled when the caller can no longer receive the reply.
@@ -48,7 +58,9 @@ impl Leader {
         gone: CancellationToken,
     ) -> Result<Logged<Changed>, FsError> {
         let Change::OpenNamed { parent, name } = change else {
-            return self.apply_change(ticket, (change, None), gone).await;
+            return self
+                .apply_change(ticket, (change, Extra::Nothing), gone)
+                .await;
         };
         let opening = Box::pin(async {
             let change = match self.reader.lookup(parent, &name).map(|found| found.answer) {
@@ -61,18 +73,19 @@ impl Leader {
                 },
                 other => return other.and(Err(FsError::NotPermitted)),
             };
-            self.apply_change(ticket, (change, None), gone).await
+            self.apply_change(ticket, (change, Extra::Nothing), gone)
+                .await
         });
         self.sessions
             .with_name(ticket.session, (parent, name.clone()), opening)
             .await
     }
 
-    /// Like [`Leader::change`]. A rename comes with the file that it may open.
+    /// Like [`Leader::change`], with a further request.
     pub(super) async fn apply_change(
         &self,
         ticket: Ticket,
-        (change, file): (Change, Option<InodeId>),
+        (change, extra): (Change, Extra),
         gone: CancellationToken,
     ) -> Result<Logged<Changed>, FsError> {
         let session = ticket.session;
@@ -84,7 +97,7 @@ impl Leader {
         let _pinned = footprint.read_lease.map(|file| self.sessions.pin([file]));
         let attempt = self.sessions.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);
-        let grant = self.complete(ticket, &change, &footprint, file).await?;
+        let grant = self.complete(ticket, &change, &footprint, extra).await?;
         let (new, deferring) = created(&grant);
         let opens = match footprint.read_lease {
             Some(inode) => self.lease_opened(session, inode).await?,
@@ -92,8 +105,8 @@ impl Leader {
         };
         self.follow_inherited_writes(session, &footprint).await?;
         let mut pending = self.sessions.begin_change(session, &footprint, new).await?;
-        if let Some(directory) = deferring {
-            (self.sessions.leases.lock()).claim_new(session, directory, self.now());
+        if let Some(new) = deferring {
+            (self.sessions.leases.lock()).claim_new(session, new, self.now());
         }
         let writable = footprint.write_lease_on(new);
         let (closed, ends) = (footprint.closes.to_vec(), footprint.ends_session);
@@ -221,20 +234,20 @@ impl Leader {
     }
 
     /// Grants the write lease on a `file` that a change created or emptied, or confirms that on a
-    /// new `directory`. Only a `leased` inode gets one.
+    /// new inode for `deferring`. Only a `leased` inode gets one.
     fn write_lease(
         &self,
         session: SessionId,
         file: Option<InodeId>,
-        directory: Option<InodeId>,
+        deferring: Option<InodeId>,
         leased: bool,
     ) -> Option<u64> {
         let mut leases = self.sessions.leases.lock();
-        match (directory, leased) {
-            (Some(directory), true) => leases.claim_or_keep(session, directory),
+        match (deferring, leased) {
+            (Some(new), true) => leases.claim_or_keep(session, new),
             (None, true) => leases.claim(session, file?),
             (_, false) => {
-                leases.closed(session, directory.as_slice());
+                leases.closed(session, deferring.as_slice());
                 None
             }
         }
@@ -278,11 +291,18 @@ impl Leader {
         ticket: Ticket,
         change: &Change,
         footprint: &Footprint<'_>,
-        opened: Option<InodeId>,
+        extra: Extra,
     ) -> Result<Grant, FsError> {
         if let Target::New { directory } = footprint.target {
             let inode = InodeId(self.new_inodes(1).await?.start);
             return Ok(match change {
+                Change::Make { parent, .. } if let Extra::After(after) = extra => {
+                    Grant::Following {
+                        inode,
+                        deferring: self.may_defer_in(ticket.session, *parent)?,
+                        after,
+                    }
+                }
                 Change::Make { parent, .. }
                     if directory && self.may_defer_in(ticket.session, *parent)? =>
                 {
@@ -297,7 +317,7 @@ impl Leader {
                 Grant::Inode(InodeId(self.new_inodes(1).await?.start))
             }
             Change::Rename { .. }
-                if let Some(file) = opened
+                if let Extra::Open(file) = extra
                     && level::has(&self.reader.view_tables(), Level::OPENING_RENAME)? =>
             {
                 Grant::Open(file)
@@ -410,6 +430,9 @@ fn created(grant: &Grant) -> (Option<InodeId>, Option<InodeId>) {
     match *grant {
         Grant::Inode(inode) => (Some(inode), None),
         Grant::Deferring(inode) => (Some(inode), Some(inode)),
+        Grant::Following {
+            inode, deferring, ..
+        } => (Some(inode), deferring.then_some(inode)),
         _ => (None, None),
     }
 }

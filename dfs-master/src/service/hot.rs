@@ -1,6 +1,6 @@
 //! The calls that save round trips in a hot directory, which has no lease.
 
-use super::caller::MasterService;
+use super::{caller::MasterService, change::Extra};
 use dfs_meta::{
     namespace::{lookup, xattr},
     tables::{
@@ -67,7 +67,7 @@ impl MasterService {
         };
         let _pinned = leader.sessions.pin([file]);
         let renamed = leader
-            .apply_change(ticket, (change, Some(file)), gone)
+            .apply_change(ticket, (change, Extra::Open(file)), gone)
             .await?;
         let is_moved =
             matches!(&renamed.answer, Changed::Renamed { attr, .. } if attr.inode == file);

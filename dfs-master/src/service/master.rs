@@ -82,62 +82,17 @@ impl Master for MasterService {
         seen: u64,
         activity: Option<ActivityReport>,
     ) -> Result<Events, FsError> {
-        let leader = &self.leader;
-        let ended = || FsError::SessionEnded(session);
-        let round_trip = leader.sessions.table.lock().silence(session, leader.now());
-        self.renew(session)?;
-        if let Some(report) = activity {
-            (leader.repair.cold.lock().pace).note_mount(&report, leader.now());
-            leader.activity.note_mount(session, report, leader.now());
-        }
-        // A stopped log ends this master, but must not end the session.
-        let last = leader.host.group.last();
-        let last = last.ok_or_else(|| FsError::Unavailable("the log has stopped".to_owned()))?;
-        if !leader.positions.has(seen, last) {
-            tracing::warn!(%session, seen, "session ended: it saw changes lost in a power cut");
-            leader.sessions.end_session(session).await?;
-            return Err(ended());
-        }
-        leader.sessions.resume_session(session).await?;
-        leader.sessions.table.lock().note_known(session);
-        leader.sessions.check_lapse(session)?;
-        let (confirms, mut news) = {
-            let mut session_table = leader.sessions.table.lock();
+        self.poll(session, after, seen, activity).await
+    }
 
-            let before = session_table.is_confirmed(session);
-            // Drops the acknowledged events.
-            session_table.after(session, after).ok_or_else(ended)?;
-            let confirms = before != session_table.is_confirmed(session);
-            (confirms, session_table.watch(session).ok_or_else(ended)?)
-        };
-        if confirms {
-            leader.sessions.clear_overtaken(session).await?;
-        }
-        // A timeout is no error: the reply still renews the session. A newly confirmed session is
-        // waiting for that reply, so it gets one immediately.
-        let is_short = leader.sessions.table.lock().has_short_leases(session);
-        let hang = match (confirms, is_short || leader.host.group.is_replicated()) {
-            (true, _) => Duration::ZERO,
-            (false, true) => leader.timing().shortened().poll(),
-            (false, false) => leader.timing().poll(),
-        };
-        // A lease must outlast two polls, so those of a distant session return sooner.
-        let hang = hang.saturating_sub(round_trip.unwrap_or_default());
-        let _ = tokio::time::timeout(hang, news.wait_for(|last| *last > after)).await;
-        self.renew(session)?;
-        leader.sessions.check_lapse(session)?;
-        let batch = leader
-            .sessions
-            .table
-            .lock()
-            .after(session, after)
-            .ok_or_else(ended)?;
-        Ok(Events {
-            last: batch.last,
-            synced_index: leader.positions.position(leader.host.group.durable()),
-            now: leader.proposer.now(),
-            events: batch.events,
-        })
+    async fn share_ahead(
+        self,
+        _: Context,
+        session: SessionId,
+        shared: Vec<(InodeId, u64)>,
+    ) -> Result<Vec<(InodeId, u64)>, FsError> {
+        self.check(session).await?;
+        self.leader.sessions.share_ahead(session, &shared).await
     }
 
     async fn committed(self, _: Context, session: SessionId, number: u64) -> Result<(), FsError> {
@@ -267,6 +222,21 @@ impl Master for MasterService {
         let _until_this_ends = gone.clone().drop_guard();
         let taking = task::spawn(async move { self.take(ticket, change, file, gone).await });
         taking.await.map_err(unfinished)?
+    }
+
+    async fn create(
+        self,
+        _: Context,
+        ticket: Ticket,
+        change: Change,
+        after: u64,
+    ) -> Result<(Logged<Changed>, bool), FsError> {
+        self.check(ticket.session).await?;
+        let gone = CancellationToken::new();
+        let _until_this_ends = gone.clone().drop_guard();
+        let making =
+            task::spawn(async move { self.leader.create(ticket, change, after, gone).await });
+        making.await.map_err(unfinished)?
     }
 
     async fn batch(

@@ -6,6 +6,7 @@ mod alarms;
 mod caller;
 mod change;
 mod control;
+mod events;
 mod hot;
 mod late;
 mod listing;

@@ -34,6 +34,7 @@ pub(crate) async fn preloaded(leadership: &Leadership, request: Call) -> Result<
         Call::OpenSession { .. }
         | Call::Events { .. }
         | Call::Committed { .. }
+        | Call::ShareAhead { .. }
         | Call::Confirm { .. }
         | Call::ShortenLeases { .. }
         | Call::DescribeMount { .. }
@@ -153,7 +154,7 @@ fn load_change(reader: &Reader, request: &Call, now: Timestamp) -> Result<(), Fs
             rehearse_change(ticket, change, Grant::Open(*file));
             reader.view(*file)?;
         }
-        Call::Change { ticket, change } => {
+        Call::Change { ticket, change } | Call::Create { ticket, change, .. } => {
             rehearse_change(ticket, change, Grant::Inode(UNUSED_INODE))
         }
         Call::Batch { ticket, changes } if changes.len() <= BATCH_CHANGES_MAX => {

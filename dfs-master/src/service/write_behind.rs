@@ -3,16 +3,33 @@
 //! A batch waits for no other session (W4). Its changes are already acknowledged, so a directory gets
 //! no write lease where a quota or a full disk could refuse them (W5).
 
+use super::change::Extra;
 use crate::{leader::Leader, leadership::unexpected};
-use dfs_meta::command::{Act, Outcome};
+use dfs_meta::{
+    command::{Act, Outcome},
+    namespace::outbox,
+    tables::{
+        level::{self, Level},
+        rows::OpenRow,
+        txn::Rows,
+    },
+};
 use dfs_proto::{
     attr::Attr,
-    change::{Change, Changed, Logged, Ticket},
+    change::{Change, Changed, Logged, Make, Ticket},
     error::FsError,
     id::{InodeId, SessionId},
-    session::batch::{BATCH_CHANGES_MAX, Deferred},
+    session::{
+        OutboxChange,
+        batch::{BATCH_CHANGES_MAX, Deferred},
+    },
 };
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+/// Maximum wait of a create for the batch that was sent before it.
+const BATCH_WAIT: Duration = Duration::from_millis(100);
 
 impl Leader {
     /// Whether a new directory in `parent` comes with its write lease. Below a quota only an
@@ -50,8 +67,16 @@ impl Leader {
         if !self.reader.has_answered(ticket)? {
             new = self.admit_batch(session, &changes)?;
         }
+        let last = changes.iter().find_map(|one| match one.change {
+            Change::Outbox(OutboxChange::Sent(last)) => Some(last),
+            _ => None,
+        });
         let proposal = self.proposer.submit(Act::Batch(ticket, changes)).await?;
-        let (index, attrs) = match proposal.outcome().await?.1 {
+        let proposed = &self.sessions.proposed_batches;
+        proposed.send_modify(|all| all.extend(last.map(|last| (session, last))));
+        let outcome = proposal.outcome().await;
+        proposed.send_modify(|all| _ = all.remove(&session));
+        let (index, attrs) = match outcome?.1 {
             Outcome::Changed {
                 index,
                 answer: Ok(Changed::Committed(attrs)),
@@ -86,6 +111,45 @@ impl Leader {
             quota: None,
             answer: attrs,
         })
+    }
+
+    /// Creates a file behind a batch that may still be in flight, so that both share a wait for the log.
+    /// Also returns whether changes of the file may be deferred. Not cancellation-safe.
+    pub(super) async fn create(
+        &self,
+        ticket: Ticket,
+        change: Change,
+        after: u64,
+        gone: CancellationToken,
+    ) -> Result<(Logged<Changed>, bool), FsError> {
+        let (session, view) = (ticket.session, || self.reader.view_tables());
+        let is_create = matches!(
+            change,
+            Change::Make {
+                what: Make::File { open: true },
+                ..
+            }
+        );
+        if !is_create || !level::has(&view(), Level::FOLLOWING)? {
+            let why = "only a create can follow a batch, once all masters are upgraded";
+            return Err(FsError::Invalid(why.to_owned()));
+        }
+        // The applier checks the order (W3). This wait only makes its refusal rare.
+        let mut proposed = self.sessions.proposed_batches.subscribe();
+        let arrived = proposed.wait_for(|all| {
+            all.get(&session).is_some_and(|last| *last >= after)
+                || outbox::delivered(&view(), session).is_ok_and(|last| last >= after)
+        });
+        drop(timeout(BATCH_WAIT, arrived).await);
+        let made = self
+            .apply_change(ticket, (change, Extra::After(after)), gone)
+            .await?;
+        let row = match &made.answer {
+            Changed::Made { attr, .. } => view().row::<OpenRow>((session, attr.inode))?,
+            _ => None,
+        };
+        let may_defer = made.writes.is_some() && row.is_some_and(|row| row.deferring);
+        Ok((made, may_defer))
     }
 
     /// A full master still accepts acknowledged changes from its reserve, but leaves half of that for deletes.

@@ -3,6 +3,7 @@
 //! This is soft state, which a new leader starts afresh. Only held locks are rows of the tables.
 
 mod acquisitions;
+mod ahead;
 mod claim_queues;
 mod deadlock;
 mod drain;

@@ -24,7 +24,7 @@ use dfs_proto::{
 };
 use parking_lot::Mutex;
 use std::{collections::HashMap, ops::ControlFlow, sync::Arc, time::Duration};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// The latest reports of sessions about their flushes.
 #[derive(Debug, Default)]
@@ -50,6 +50,10 @@ pub struct Sessions {
     pub(super) flushes: Mutex<FlushReports>,
     /// Notified when a change sends recalls, or ends and releases its hold on leases.
     pub change_progress: Notify,
+    /// Notified when a session gives up write leases ahead of its acknowledgements.
+    pub(super) shared_ahead: Notify,
+    /// The last deferred change of each session's batch that is on its way into the log.
+    pub(crate) proposed_batches: watch::Sender<HashMap<SessionId, u64>>,
     /// Wait queues for write leases, and for reads of files with competing writers.
     pub claim_queues: ClaimQueues,
     /// Wait queues for file locks. Locked before the tables, never after.
@@ -105,6 +109,8 @@ impl Sessions {
             remotes: Mutex::default(),
             flushes: Mutex::default(),
             change_progress: Notify::new(),
+            shared_ahead: Notify::new(),
+            proposed_batches: watch::Sender::default(),
             claim_queues: ClaimQueues::default(),
             wait_queues: Mutex::default(),
             rule_changes: Arc::default(),

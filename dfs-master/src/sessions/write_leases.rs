@@ -183,7 +183,11 @@ impl Sessions {
     /// Makes the writers of these files commit and release their write leases.
     pub(crate) async fn share(&self, session: SessionId, written: &[InodeId]) {
         for (inode, writer, claim, number) in self.ask_to_share(session, written) {
-            self.wait_until_shared(writer, number, None).await;
+            tokio::select! {
+                biased;
+                () = self.wait_until_shared(writer, number, None) => {}
+                () = self.until_shared_ahead(writer, (inode, claim)) => {}
+            }
             self.leases.lock().shared(inode, claim);
         }
     }

@@ -35,6 +35,11 @@ pub fn edit(
     Ok(())
 }
 
+/// The number of the last deferred change that a session has delivered.
+pub fn delivered(read: &impl Rows, session: SessionId) -> Result<u64, Damage> {
+    Ok((read.row::<OutboxRow>(session)?).map_or(0, |row| row.delivered))
+}
+
 /// Whether a session must resume before it continues.
 pub fn is_lapsed(read: &impl Rows, session: SessionId) -> Result<bool, Damage> {
     Ok(read

@@ -38,6 +38,8 @@ impl Level {
     pub const BACKUPS: Level = Level(14);
     /// The trash receives a file that `dfs put` or `dfs get` replaces.
     pub const TRASHING_RENAME: Level = Level(14);
+    /// A create can depend on a batch that is in flight.
+    pub const FOLLOWING: Level = Level(14);
     /// The level of this build.
     pub const LATEST: Level = Level(14);
 }

@@ -247,4 +247,20 @@ pub trait Master {
         session: SessionId,
         inodes: Vec<InodeId>,
     ) -> Result<Logged<Vec<Attr>>, FsError>;
+
+    /// Reports write leases that the session has `shared`, and long-polls for further ones that `Share`
+    /// events ask for. It acknowledges no event. This and the next call need revision 18.
+    async fn share_ahead(
+        session: SessionId,
+        shared: Vec<(InodeId, u64)>,
+    ) -> Result<Vec<(InodeId, u64)>, FsError>;
+
+    /// Like `change` for a new open file, while a batch may still be in flight. Fails with `Invalid` unless the
+    /// log has the session's deferred changes up to number `after` before it. Also returns whether the
+    /// session may defer changes of the file.
+    async fn create(
+        ticket: Ticket,
+        change: Change,
+        after: u64,
+    ) -> Result<(Logged<Changed>, bool), FsError>;
 }

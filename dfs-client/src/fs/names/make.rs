@@ -49,13 +49,30 @@ impl Dfs {
             self.core.attrs.learn_place(created.0.inode, parent, name);
             Ok(created)
         };
-        draft::lease_ids(&self.core, parent, false).await?;
+        let is_shared = draft::current(&self.core).is_some() && self.is_hot(parent);
+        draft::lease_ids(&self.core, parent, is_shared).await?;
         let deferred = self.defer(parent, &change, |session, reply| learn(session, Ok(reply)));
         if let Some(created) = deferred.await? {
             return Ok(created);
         }
         let session = self.core.master.session().await?;
-        learn(&session, self.core.master.change(&session, change).await)
+        if !is_shared {
+            return learn(&session, self.core.master.change(&session, change).await);
+        }
+        let generation = session.window.lock().leases.generation();
+        let made = Box::pin(self.core.master.create(&session, change)).await;
+        if let Ok((
+            Reply {
+                answer: Changed::Made { attr, .. },
+                source,
+                ..
+            },
+            true,
+        )) = &made
+        {
+            self.note_write_lease(&session, (attr, source.index), Some(stamp), generation);
+        }
+        learn(&session, made.map(|(reply, _)| reply))
     }
 
     /// Creates and opens a file without a name (O_TMPFILE). It inherits from `parent` like a named file.
@@ -159,21 +176,34 @@ impl Dfs {
             return;
         }
         let stamp = reply.writes.and(reply.source.stamp);
+        let made = (attr, reply.source.index);
+        if !self.note_write_lease(session, made, stamp.filter(|_| is_on), generation) {
+            // The master may hold the directory open all the same.
+            (session.window).update_leases(|leases| leases.close_later([attr.inode]));
+        }
+    }
+
+    /// Allows deferred changes of an inode that was made at a log index. Returns false if its lease was
+    /// recalled since `stamp` and `generation`.
+    fn note_write_lease(
+        &self,
+        session: &Session,
+        (attr, changed_at): (&Attr, u64),
+        stamp: Option<u64>,
+        generation: u64,
+    ) -> bool {
+        let mut is_valid = false;
         session.window.update_leases(|leases| {
-            let is_valid =
-                stamp.is_some_and(|stamp| self.core.attrs.keeps_claim(attr.inode, stamp));
-            match is_on && is_valid && leases.generation() == generation {
-                true => leases.add(
-                    attr,
-                    Terms {
-                        changed_at: reply.source.index,
-                        ..Terms::default()
-                    },
-                    self.now(),
-                ),
-                // The master may hold the directory open all the same.
-                false => leases.close_later([attr.inode]),
+            is_valid = leases.generation() == generation
+                && stamp.is_some_and(|stamp| self.core.attrs.keeps_claim(attr.inode, stamp));
+            if is_valid {
+                let terms = Terms {
+                    changed_at,
+                    ..Terms::default()
+                };
+                leases.add(attr, terms, self.now());
             }
         });
+        is_valid
     }
 }

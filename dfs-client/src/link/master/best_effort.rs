@@ -8,11 +8,25 @@ use dfs_proto::{
     mount::{Ending, MountHealth},
     session::BadReplica,
     view::Space,
-    wire::{Revised, SUBDIR_REVISION, UPKEEP_REVISION, USERS_REVISION, within},
+    wire::{AHEAD_REVISION, Revised, SUBDIR_REVISION, UPKEEP_REVISION, USERS_REVISION, within},
 };
 use std::time::Duration;
 
 impl Master {
+    /// Reports write leases as shared, and waits for further ones that the master asks for. Acknowledges no event.
+    pub(crate) async fn share_ahead(
+        &self,
+        session: SessionId,
+        shared: Vec<(InodeId, u64)>,
+    ) -> Option<Vec<(InodeId, u64)>> {
+        let (target, Revised { client, revision }) = self.dial(Lane::Requests).await.ok()?;
+        if revision < AHEAD_REVISION {
+            return None;
+        }
+        let reply = client.share_ahead(within(REPORT_MAX), session, shared);
+        target.call(reply).await.ok()?.ok()
+    }
+
     /// Requests statfs ahead of the deferred changes, without a session or retries.
     pub(crate) async fn statfs(
         &self,

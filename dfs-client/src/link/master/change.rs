@@ -20,7 +20,7 @@ use dfs_proto::{
         batch::Deferred,
     },
     view::View,
-    wire::{ACQUIRE_REVISION, HOT_REVISION, PREVIEW_REVISION, Revised},
+    wire::{ACQUIRE_REVISION, AHEAD_REVISION, HOT_REVISION, PREVIEW_REVISION, Revised},
 };
 use dfs_proto::{
     session::late::{Late, OutboxChange, SetAside},
@@ -37,6 +37,19 @@ const LATE_CHANGE_MAX: Duration = Duration::from_secs(120);
 
 /// See [`dfs_proto::service::Taken`].
 type Opened = Option<Result<Box<Reply<View>>, FsError>>;
+
+/// The further request that comes with a change.
+#[derive(Clone, Copy, Debug)]
+enum Extra {
+    Nothing,
+    /// A rename may open this file.
+    Open(InodeId),
+    /// A create asks to defer the changes of its file, and travels beside the batch before it.
+    Deferral,
+}
+
+/// The reply to a change, the file that it has opened, and whether it allows deferred changes.
+type Answered = (Reply<Changed>, Opened, bool);
 
 /// A timed-out or cancelled change may still apply, and the master never recalls its author's cache.
 /// This guard therefore suspends the lease, except in two cases:
@@ -126,7 +139,7 @@ impl Master {
         session: &Session,
         change: Change,
     ) -> Result<Reply<Changed>, Error> {
-        Ok(self.change_and_open(session, change, None).await?.0)
+        Ok(self.change_with(session, &change, Extra::Nothing).await?.0)
     }
 
     /// Like [`Master::change`]. A rename may also open `file`.
@@ -136,16 +149,42 @@ impl Master {
         change: Change,
         file: Option<InodeId>,
     ) -> Result<(Reply<Changed>, Opened), Error> {
+        let extra = file.map_or(Extra::Nothing, Extra::Open);
+        let (reply, opened, _) = self.change_with(session, &change, extra).await?;
+        Ok((reply, opened))
+    }
+
+    /// Like [`Master::change`] for a new open file. Also returns whether its changes may be deferred.
+    pub(crate) async fn create(
+        &self,
+        session: &Session,
+        change: Change,
+    ) -> Result<(Reply<Changed>, bool), Error> {
+        match self.change_with(session, &change, Extra::Deferral).await {
+            // The batch before it was late or refused, or a master runs an earlier release.
+            Err(Error::Refused(FsError::Invalid(_))) => {
+                Ok((Box::pin(self.change(session, change)).await?, false))
+            }
+            made => made.map(|(reply, _, may_defer)| (reply, may_defer)),
+        }
+    }
+
+    async fn change_with(
+        &self,
+        session: &Session,
+        change: &Change,
+        extra: Extra,
+    ) -> Result<Answered, Error> {
         loop {
             let round = self.backlog.fenced();
             match self
-                .send_change((session, round), &change, file, releases_lease(&change))
+                .send_change((session, round), change, extra, releases_lease(change))
                 .await
             {
                 Err(Error::Refused(FsError::Lapsed)) => self.outwait_lapse(session, round).await?,
                 outcome => return outcome,
             }
-            if let Some(file) = self.backlog.unlocked_under(round, &change) {
+            if let Some(file) = self.backlog.unlocked_under(round, change) {
                 return Err(Error::HandleLost(file));
             }
         }
@@ -158,7 +197,7 @@ impl Master {
         change: &Change,
     ) -> Result<Reply<Changed>, Error> {
         Ok(self
-            .send_change(round, change, None, releases_lease(change))
+            .send_change(round, change, Extra::Nothing, releases_lease(change))
             .await?
             .0)
     }
@@ -170,18 +209,27 @@ impl Master {
         change: &Change,
     ) -> Result<Reply<Changed>, Error> {
         let round = (session, self.backlog.fenced());
-        Ok(self.send_change(round, change, None, true).await?.0)
+        Ok(self
+            .send_change(round, change, Extra::Nothing, true)
+            .await?
+            .0)
     }
 
     async fn send_change(
         &self,
         (session, round): (&Session, u64),
         change: &Change,
-        file: Option<InodeId>,
+        extra: Extra,
         is_awaited: bool,
-    ) -> Result<(Reply<Changed>, Opened), Error> {
+    ) -> Result<Answered, Error> {
         let exclusion = session.window.exclude(change);
-        if is_ordered(change) {
+        let passed = match (extra, change) {
+            (Extra::Deferral, Change::Make { parent, .. }) => session.window.passable(*parent),
+            _ => None,
+        };
+        if let Some(number) = passed {
+            self.until_sent(session, number).await?;
+        } else if is_ordered(change) {
             self.drain_for(session, change).await?;
         }
         // The next holder of a lock must see the writes under it (N8).
@@ -214,11 +262,24 @@ impl Master {
                 if revision < first_revision(&change) {
                     return Ok(Err(outdated()));
                 }
-                if let Some(file) = file.filter(|_| revision >= HOT_REVISION) {
-                    return client.rename_and_open(context, ticket, change, file).await;
-                }
-                let changed = client.change(context, ticket, change).await?;
-                Ok(changed.map(|changed| (changed, None)))
+                Ok(match extra {
+                    Extra::Open(file) if revision >= HOT_REVISION => {
+                        let renamed = client.rename_and_open(context, ticket, change, file);
+                        renamed
+                            .await?
+                            .map(|(changed, opened)| (changed, opened, false))
+                    }
+                    Extra::Deferral if revision >= AHEAD_REVISION => {
+                        let made = client.create(context, ticket, change, passed.unwrap_or(0));
+                        made.await?
+                            .map(|(changed, may_defer)| (changed, None, may_defer))
+                    }
+                    Extra::Deferral if passed.is_some() => Err(outdated()),
+                    _ => {
+                        let changed = client.change(context, ticket, change).await?;
+                        changed.map(|changed| (changed, None, false))
+                    }
+                })
             }
         };
         let unanswered = Unanswered(self, session, round);
@@ -229,9 +290,13 @@ impl Master {
         if is_of_call && matches!(answer, Err(Error::Refused(_))) {
             Call::note_sent(false)?;
         }
-        let opened = answer.as_mut().ok().and_then(|(_, opened)| opened.take());
+        let opened = answer
+            .as_mut()
+            .ok()
+            .and_then(|(_, opened, _)| opened.take());
+        let may_defer = matches!(answer, Ok((_, _, true)));
         let opened = opened.map(|view| view.map(|view| Box::new(self.reply(view, stamp))));
-        let reply = self.outcome((session, round), answer.map(|(reply, _)| reply), stamp)?;
+        let reply = self.outcome((session, round), answer.map(|(reply, ..)| reply), stamp)?;
         if modifies(change) {
             let (index, now) = (reply.source.index, self.clock.monotonic());
             self.lost.note_applied(index, reply.answer.attrs(), now);
@@ -242,7 +307,17 @@ impl Master {
             }
         }
         exclusion.end(&reply.answer, reply.source.index);
-        Ok((reply, opened))
+        Ok((reply, opened, may_defer))
+    }
+
+    /// Waits until deferred change `number` has left for the master, or is in the backlog.
+    async fn until_sent(&self, session: &Session, number: u64) -> Result<(), Error> {
+        let mut sent = session.window.sent.subscribe();
+        tokio::select! {
+            biased;
+            drained = self.drain_until(session, number) => drained,
+            _ = sent.wait_for(|last| *last >= number) => Ok(()),
+        }
     }
 
     /// Waits for the deferred changes. A commit passes those of other files that are about to become late.

@@ -36,8 +36,17 @@ impl Reply<'_> {
                 grant.squash = bounds.rights.squash;
             }
             To::Events(Ok(batch)) => batch.events.iter_mut().for_each(|one| self.event(one)),
+            To::ShareAhead(Ok(asked)) => {
+                asked.iter_mut().for_each(|one| bounds.outward(&mut one.0))
+            }
             To::Statfs(Ok(space)) => bounds.own_space(self.subject.unwrap_or(bounds.root()), space),
             To::Change(result) => self.change(result),
+            To::Create(result) => {
+                let mut made = result.clone().map(|(made, _)| made);
+                self.change(&mut made);
+                // As for a new directory, only an acquisition allows deferred changes.
+                *result = made.map(|made| (made, false));
+            }
             To::RenameAndOpen(result) => self.taken(result),
             To::Permissions(result) => self.logged(result, |_| {}),
             To::Getattr(result) | To::Parent(result) => self.logged(result, |attr| self.attr(attr)),
@@ -75,6 +84,7 @@ impl Reply<'_> {
             To::TestLock(result) => self.logged(result, |_| {}),
             To::OpenSession(Err(error))
             | To::Events(Err(error))
+            | To::ShareAhead(Err(error))
             | To::Statfs(Err(error))
             | To::Late(Err(error))
             | To::AwaitLock(Err(error)) => bounds.outward_error(error),

@@ -71,7 +71,12 @@ impl Bounds<'_> {
                 activity.iter_mut().for_each(|one| self.admit_report(one));
                 return Ok(None);
             }
-            Call::Change { ticket, change } => {
+            // A session can give up only its own leases.
+            Call::ShareAhead { shared, .. } => {
+                shared.iter_mut().for_each(|(inode, _)| self.inward(inode));
+                return Ok(None);
+            }
+            Call::Change { ticket, change } | Call::Create { ticket, change, .. } => {
                 return self.admit_once(*ticket, change).map(|()| None);
             }
             Call::RenameAndOpen {

@@ -1,6 +1,7 @@
 //! Counts the calls in directories that several clients change, and checks that the saved ones hide no change.
 
 use super::{
+    CALLER,
     behind::{content, mkdir, put},
     name,
     tapped::Tapped,
@@ -14,6 +15,10 @@ use dfs_proto::{
     service::{MasterRequest, MasterResponse},
 };
 use dfs_tests::wait::{PATIENCE, eventually};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
 
 /// Two clients, and a hot directory with the files 0 to 19, which neither holds open.
 async fn queue() -> (Tapped, [Dfs; 2], InodeId) {
@@ -147,4 +152,55 @@ async fn a_rename_closes_a_file_whose_view_it_does_not_get() {
     assert!(is_open());
     eventually("the close", async || !is_open()).await;
     assert_eq!(content(&ours, file).await, b"0");
+}
+
+/// Creates a file in the queue, and returns it after a close that has not waited.
+async fn put_deferred(dfs: &Dfs, queue: InodeId, text: &str) -> InodeId {
+    let (attr, file) = dfs.create(queue, &name(text), 0o644, CALLER).await.unwrap();
+    file.write(Some(0), text.as_bytes(), false).await.unwrap();
+    file.try_flush().expect("is deferred").unwrap();
+    attr.inode
+}
+
+#[tokio::test]
+async fn a_close_in_a_hot_directory_is_deferred_and_the_next_create_does_not_await_its_reply() {
+    let (tapped, [ours, theirs], queue) = queue().await;
+    ours.enable_write_behind();
+    let first = put_deferred(&ours, queue, "first").await;
+    assert_eq!(content(&theirs, first).await, b"first");
+    tapped
+        .master
+        .on_reply(|reply| !matches!(reply, MasterResponse::Batch(_)));
+    let second = put_deferred(&ours, queue, "second").await;
+    let batches = tapped
+        .master
+        .count(|request| matches!(request, MasterRequest::Batch { .. }));
+    ours.create(queue, &name("third"), 0o644, CALLER)
+        .await
+        .unwrap();
+    assert_eq!(batches(), 1);
+    let stored = tapped.cluster.leader().reader.getattr(second).unwrap();
+    assert_eq!(stored.answer.size, 6);
+}
+
+#[tokio::test]
+async fn a_create_never_passes_the_close_before_it() {
+    let (tapped, [ours, _theirs], queue) = queue().await;
+    ours.enable_write_behind();
+    let data = put_deferred(&ours, queue, "data").await;
+    let is_refused = Arc::new(AtomicBool::new(false));
+    let (seen, noted) = (is_refused.clone(), is_refused.clone());
+    tapped.master.on_request(move |request| {
+        !matches!(request, MasterRequest::Batch { .. }) || seen.load(SeqCst)
+    });
+    tapped.master.on_reply(move |reply| {
+        noted.fetch_or(matches!(reply, MasterResponse::Create(Err(_))), SeqCst);
+        true
+    });
+    ours.create(queue, &name("done"), 0o644, CALLER)
+        .await
+        .unwrap();
+    assert!(is_refused.load(SeqCst));
+    let stored = tapped.cluster.leader().reader.getattr(data).unwrap();
+    assert_eq!(stored.answer.size, 4);
 }

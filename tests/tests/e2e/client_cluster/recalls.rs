@@ -2,7 +2,7 @@
 
 use super::{
     behind::{deferred, mkdir, warm},
-    bytes, create, open, read,
+    bytes, create, name, open, read,
     tapped::Tapped,
     write,
 };
@@ -17,7 +17,7 @@ use dfs_proto::{
     session::Recall,
     timing::Timing,
 };
-use dfs_tests::wait::soon;
+use dfs_tests::wait::{PATIENCE, soon};
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use std::{
@@ -39,11 +39,18 @@ struct Kernel {
     writing: Arc<tokio::sync::Mutex<()>>,
     is_locked: AtomicBool,
     is_truncating: AtomicBool,
+    /// Lookups share it, and the invalidation of a name needs it alone.
+    directory: Arc<tokio::sync::RwLock<()>>,
+    name_recalls: tokio::sync::Notify,
 }
 
 impl CacheHolder for Kernel {
-    fn forget(&self, _: Vec<Recall>, _: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
-        async {}.boxed()
+    fn forget(&self, recalls: Vec<Recall>, _: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
+        if recalls.iter().all(|recall| recall.names.is_empty()) {
+            return async {}.boxed();
+        }
+        self.name_recalls.notify_one();
+        self.directory.clone().write_owned().map(drop).boxed()
     }
 
     fn settle(&self, _: InodeId) -> BoxFuture<'static, ()> {
@@ -99,6 +106,37 @@ async fn connect(cluster: &Tapped, operation_timeout: Duration) -> (Dfs, Arc<Ker
     let kernel = Arc::new(Kernel::default());
     let dfs = Dfs::connect_for(settings, cluster.cluster.clock.clone(), kernel.clone());
     (dfs.await.unwrap(), kernel)
+}
+
+#[tokio::test]
+async fn two_clients_look_up_each_others_files_while_both_owe_an_invalidation() {
+    let cluster = Tapped::simulated().await;
+    let (third, mut mounts) = (cluster.client().await, Vec::new());
+    for own in ["a", "b"] {
+        let (dfs, kernel) = connect(&cluster, 60 * SECOND).await;
+        let file = create(&dfs, own).await;
+        mounts.push((dfs, kernel, file));
+    }
+    let mut locks = Vec::new();
+    for (dfs, kernel, file) in &mounts {
+        write(file, 0, &bytes(1, 100)).await;
+        dfs.lookup(InodeId::ROOT, &name("new")).await.unwrap_err();
+        kernel.name_recalls.notified().now_or_never();
+        locks.push(kernel.directory.clone().read_owned().await);
+    }
+    let change = tokio::spawn(async move { mkdir(&third, InodeId::ROOT, "new").await });
+    for (_, kernel, _) in &mounts {
+        timeout(PATIENCE, kernel.name_recalls.notified())
+            .await
+            .unwrap();
+    }
+    for ((dfs, ..), other) in mounts.iter().zip(["b", "a"]) {
+        let found = timeout(PATIENCE, dfs.lookup(InodeId::ROOT, &name(other))).await;
+        assert_eq!(found.expect("needs no invalidation").unwrap().size, 100);
+    }
+    assert!(!change.is_finished(), "it waits for both invalidations");
+    drop(locks);
+    change.await.unwrap().unwrap();
 }
 
 fn resize(size: u64) -> SetAttr {

@@ -88,6 +88,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] AwaitLock { session, inode, wish }
         [Client] Batch { ticket, changes: vec![] }
         [Client] Committed { session, number: 0 }
+        [Client] ShareAhead { session, shared: vec![] }
         [Client] ShortenLeases { session }
         [Client] Confirm { session }
         [Client] DescribeMount { session, health: Default::default() }
@@ -101,6 +102,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] SquashesRoot {}
         [Client] Permissions { session, inode }
         [Client] RenameAndOpen { ticket, change: Change::Sync, file: inode }
+        [Client] Create { ticket, change: Change::Sync, after: 0 }
         [Client] Holdings { session, after: InodeId(0) }
         [Client] Hold { ticket, inodes: vec![] }
         [Client] Revalidate { session, inodes: vec![] }
