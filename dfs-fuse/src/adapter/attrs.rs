@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     attr, caller,
-    forget::{Asks, Invalidator},
+    forget::{Asks, Invalidator, Step},
     metrics::Verb,
     replier::AttrReply,
     retries, top,
@@ -52,9 +52,7 @@ impl Adapter {
                 None => return self.answers.metrics.hit(asked),
             }
         }
-        let only_checks = self.dfs.is_hot(asked.inode)
-            && !self.follower.is_due(asked.inode, &step)
-            && caller::only_checks();
+        let only_checks = self.only_checks(asked.inode, &step);
         if only_checks {
             match self.replier.try_permissions(reply, asked.inode) {
                 Some(unused) => reply = unused,
@@ -68,9 +66,7 @@ impl Adapter {
         let work = async move {
             let mut attr = root.getattr(asked.inode).await?;
             if only_checks && dfs.is_hot(asked.inode) {
-                // This leases the permissions for the next check, which this one need not await.
-                let dfs = dfs.clone();
-                task::spawn(async move { drop(dfs.hot_acl(asked.inode).await) });
+                lease_permissions(dfs.clone(), asked.inode);
             }
             if follower.is_due(asked.inode, &step) {
                 Box::pin(follower.prepare(asked.inode, step)).await;
@@ -102,6 +98,11 @@ impl Adapter {
             }
             drop(looking);
         });
+    }
+
+    /// Whether the current request needs only the permissions of a hot directory.
+    fn only_checks(&self, inode: InodeId, step: &Step) -> bool {
+        self.dfs.is_hot(inode) && !self.follower.is_due(inode, step) && caller::only_checks()
     }
 
     /// Returns the caller if its change of the file's data or owner must clear set-group-id here.
@@ -184,6 +185,11 @@ impl Adapter {
             replier.attributes(reply, attr);
         });
     }
+}
+
+/// Leases a hot directory's permissions for the next check, which the present one need not await.
+fn lease_permissions(dfs: Dfs, directory: InodeId) {
+    task::spawn(async move { drop(dfs.hot_acl(directory).await) });
 }
 
 /// A caller that is not in the group of a set-group-id file.

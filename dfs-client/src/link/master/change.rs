@@ -11,10 +11,10 @@ use crate::{
 };
 use dfs_proto::{
     attr::Attr,
-    change::{Change, Changed, Logged},
+    change::{Change, Changed, Logged, Ticket},
     error::FsError,
     id::InodeId,
-    service::MasterClient,
+    service::{MasterClient, Taken},
     session::{
         acquire::{Acquired, Acquisition},
         batch::Deferred,
@@ -30,6 +30,7 @@ use dfs_proto::{
 };
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tarpc::{client::RpcError, context::Context};
 use tokio::time::{Instant, timeout};
 
 /// Maximum delay with which an abandoned change may still apply.
@@ -130,6 +131,40 @@ fn first_revision(change: &Change) -> u8 {
 
 pub(super) fn outdated() -> FsError {
     FsError::Invalid("the master runs an earlier release; upgrade it first".to_owned())
+}
+
+/// Sends a change by the call that fits its further request and the master's revision. `passed` is the last
+/// deferred change whose reply a create has not awaited.
+async fn send_once(
+    (Revised { client, revision }, context): (Revised<MasterClient>, Context),
+    ticket: Ticket,
+    change: &Change,
+    (extra, passed): (Extra, Option<u64>),
+) -> Result<Result<(Logged<Changed>, Taken, bool), FsError>, RpcError> {
+    let mut change = change.for_revision(revision);
+    if revision < TRASH_REVISION {
+        change.clear_origin();
+    }
+    Ok(match extra {
+        _ if revision < first_revision(&change) => Err(outdated()),
+        Extra::Open(file) if revision >= HOT_REVISION => {
+            let renamed = client
+                .rename_and_open(context, ticket, change, file)
+                .await?;
+            renamed.map(|(changed, opened)| (changed, opened, false))
+        }
+        Extra::Deferral if revision >= AHEAD_REVISION => {
+            let made = client
+                .create(context, ticket, change, passed.unwrap_or(0))
+                .await?;
+            made.map(|(changed, may_defer)| (changed, None, may_defer))
+        }
+        Extra::Deferral if passed.is_some() => Err(outdated()),
+        _ => {
+            let changed = client.change(context, ticket, change).await?;
+            changed.map(|changed| (changed, None, false))
+        }
+    })
 }
 
 impl Master {
@@ -253,35 +288,8 @@ impl Master {
         if is_of_call {
             Call::note_sent(true)?;
         }
-        let send = |Revised { client, revision }: Revised<MasterClient>, context| {
-            let (ticket, mut change) = (taken.ticket(), change.for_revision(revision));
-            if revision < TRASH_REVISION {
-                change.clear_origin();
-            }
-            async move {
-                if revision < first_revision(&change) {
-                    return Ok(Err(outdated()));
-                }
-                Ok(match extra {
-                    Extra::Open(file) if revision >= HOT_REVISION => {
-                        let renamed = client.rename_and_open(context, ticket, change, file);
-                        renamed
-                            .await?
-                            .map(|(changed, opened)| (changed, opened, false))
-                    }
-                    Extra::Deferral if revision >= AHEAD_REVISION => {
-                        let made = client.create(context, ticket, change, passed.unwrap_or(0));
-                        made.await?
-                            .map(|(changed, may_defer)| (changed, None, may_defer))
-                    }
-                    Extra::Deferral if passed.is_some() => Err(outdated()),
-                    _ => {
-                        let changed = client.change(context, ticket, change).await?;
-                        changed.map(|changed| (changed, None, false))
-                    }
-                })
-            }
-        };
+        let send =
+            |link, context| send_once((link, context), taken.ticket(), change, (extra, passed));
         let unanswered = Unanswered(self, session, round);
         let mut answer = self.until_answered("a change", Some(session), send).await;
         if !matches!(answer, Err(Error::TimedOut { .. })) || matches!(change, Change::Outbox(_)) {

@@ -27,6 +27,7 @@ impl Reply<'_> {
     pub(crate) fn translate(self, response: &mut MasterResponse) {
         use MasterResponse as To;
         let bounds = self.bounds;
+        let outward = |(inode, _): &mut (InodeId, u64)| bounds.outward(inode);
         if let (To::Getattr(root), true) = (&*response, self.is_own_parent) {
             *response = To::Parent(root.clone());
         }
@@ -36,17 +37,10 @@ impl Reply<'_> {
                 grant.squash = bounds.rights.squash;
             }
             To::Events(Ok(batch)) => batch.events.iter_mut().for_each(|one| self.event(one)),
-            To::ShareAhead(Ok(asked)) => {
-                asked.iter_mut().for_each(|one| bounds.outward(&mut one.0))
-            }
+            To::ShareAhead(Ok(asked)) => asked.iter_mut().for_each(outward),
             To::Statfs(Ok(space)) => bounds.own_space(self.subject.unwrap_or(bounds.root()), space),
             To::Change(result) => self.change(result),
-            To::Create(result) => {
-                let mut made = result.clone().map(|(made, _)| made);
-                self.change(&mut made);
-                // As for a new directory, only an acquisition allows deferred changes.
-                *result = made.map(|made| (made, false));
-            }
+            To::Create(result) => self.created(result),
             To::RenameAndOpen(result) => self.taken(result),
             To::Permissions(result) => self.logged(result, |_| {}),
             To::Getattr(result) | To::Parent(result) => self.logged(result, |attr| self.attr(attr)),
@@ -148,6 +142,13 @@ impl Reply<'_> {
         let mut renamed = result.clone().map(|(renamed, _)| renamed);
         self.change(&mut renamed);
         *result = renamed.map(|renamed| (renamed, taken));
+    }
+
+    /// As for a new directory, only an acquisition allows deferred changes.
+    fn created(self, result: &mut Result<(Logged<Changed>, bool), FsError>) {
+        let mut made = result.clone().map(|(made, _)| made);
+        self.change(&mut made);
+        *result = made.map(|made| (made, false));
     }
 
     fn change(self, result: &mut Result<Logged<Changed>, FsError>) {

@@ -67,15 +67,8 @@ impl Bounds<'_> {
             | Call::SquashesRoot {}
             | Call::ShortenLeases { .. }
             | Call::Holdings { .. } => return Ok(None),
-            Call::Events { activity, .. } => {
-                activity.iter_mut().for_each(|one| self.admit_report(one));
-                return Ok(None);
-            }
-            // A session can give up only its own leases.
-            Call::ShareAhead { shared, .. } => {
-                shared.iter_mut().for_each(|(inode, _)| self.inward(inode));
-                return Ok(None);
-            }
+            Call::Events { activity, .. } => return Ok(self.admit_poll(activity.as_mut())),
+            Call::ShareAhead { shared, .. } => return Ok(self.admit_shared(shared)),
             Call::Change { ticket, change } | Call::Create { ticket, change, .. } => {
                 return self.admit_once(*ticket, change).map(|()| None);
             }
@@ -131,6 +124,17 @@ impl Bounds<'_> {
         };
         self.admit(inode, need)?;
         Ok(Some(*inode))
+    }
+
+    fn admit_poll(self, activity: Option<&mut ActivityReport>) -> Option<InodeId> {
+        self.admit_report(activity?);
+        None
+    }
+
+    /// A session can give up only its own leases, so they need no check. Returns no subject.
+    fn admit_shared(self, shared: &mut [(InodeId, u64)]) -> Option<InodeId> {
+        shared.iter_mut().for_each(|(inode, _)| self.inward(inode));
+        None
     }
 
     /// Checks a change. The retry of an applied change gets its cached reply even if the check now
