@@ -124,6 +124,11 @@ impl Handoff {
         }
     }
 
+    /// Whether a request waits for the cluster while the kernel holds an inode's lock for it.
+    pub(crate) fn waits_with_lock(&self) -> bool {
+        self.pending.any(|request| request.verb.locks_inode())
+    }
+
     /// Ends a streak before work that gains from running beside its caller, such as read-ahead.
     pub(crate) fn use_all_threads(&self) {
         self.end_streak(&mut self.state.lock());

@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 pub(super) const NAME_WAIT: Duration = Duration::from_secs(1);
 pub(super) const NAMES_WAIT: Duration = Duration::from_secs(5);
 
-/// The same while this mount changes another directory. A rename that waits for that one holds its
-/// other directory without a request.
+/// The same while this mount changes another directory or a file. A rename, link or removal that waits
+/// for that one's lock holds its own directory without a request.
 const CHANGING_WAIT: Duration = Duration::from_millis(50);
 
 /// Interval between checks whether a directory is held.
@@ -119,33 +119,39 @@ impl Shared {
 
     /// Waits for the jobs of a recall, except in directories that are or become held.
     pub(super) async fn await_recalled(&self, jobs: Vec<Arc<Job>>) {
-        let is_changing = self.names.queue.lock().holds_any();
-        match is_changing {
-            true => self.await_names(jobs, CHANGING_WAIT).await,
-            false => self.await_names(jobs, NAME_WAIT).await,
-        }
+        let within = || match self.is_changing() {
+            true => CHANGING_WAIT,
+            false => NAME_WAIT,
+        };
+        self.await_names(jobs, within).await;
     }
 
     /// Like [`Shared::await_recalled`]. Only the time in which the kernel blocks the jobs counts towards `within`.
-    pub(super) async fn await_names(&self, jobs: Vec<Arc<Job>>, within: Duration) {
-        let mut blocked = Duration::ZERO;
+    pub(super) async fn await_names(&self, jobs: Vec<Arc<Job>>, within: impl Fn() -> Duration) {
+        let (mut blocked, mut expired) = (Duration::ZERO, None);
         for job in jobs {
             let is_held = || self.names.queue.lock().is_held(job.parent);
             while !is_held() && timeout(HELD_POLL, job.done.cancelled()).await.is_err() {
                 if job.sender.is_blocked().unwrap_or_else(|| self.is_stuck()) {
                     blocked += HELD_POLL;
-                    if blocked >= within {
+                    expired = expired.or(Some(within()).filter(|within| blocked >= *within));
+                    if expired.is_some() {
                         break;
                     }
                 }
             }
         }
-        if blocked >= within {
-            expiries::note(match within < NAME_WAIT {
-                true => Wait::NamesBesideChange,
-                false => Wait::Names,
-            });
+        match expired {
+            Some(CHANGING_WAIT) => expiries::note(Wait::NamesBesideChange),
+            Some(_) => expiries::note(Wait::Names),
+            None => {}
         }
+    }
+
+    /// Whether a local change holds a lock of the kernel, and may be waiting for another mount.
+    fn is_changing(&self) -> bool {
+        let holds_directory = self.names.queue.lock().holds_any();
+        holds_directory || self.handoff.get().is_some_and(|all| all.waits_with_lock())
     }
 
     /// Whether no job can begin, because the kernel blocks all that run.
@@ -188,7 +194,9 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{handoff::Handoff, metrics::{Request, Verb}};
     use dfs_client::CacheHolder;
+    use dfs_host::{board::Board, clock::SystemClock};
     use tokio::time::Instant;
 
     /// No thread serves the queue, as if the kernel had locked the directory.
@@ -204,6 +212,22 @@ mod tests {
         let _held = invalidator.holds(vec![directory]);
         recall.await;
         assert!(began.elapsed() <= HELD_POLL * 2);
+    }
+
+    /// A rename may hold the directory while it waits for the lock of the written file.
+    #[tokio::test(start_paused = true)]
+    async fn a_recall_waits_briefly_once_a_write_waits_for_the_cluster() {
+        let (invalidator, clock) = (Invalidator::default(), Arc::new(SystemClock));
+        let pending = Board::new(clock.clone());
+        let handoff = Handoff::new(1, clock, pending.clone());
+        invalidator.shared.handoff.get_or_init(|| handoff);
+        let place = (InodeId(7), Name::new(b"name").expect("a name"));
+        let mut recall = invalidator.forget(Vec::new(), vec![place]);
+        let waits = |verb| pending.write(Request { verb, inode: InodeId(8) });
+        let _lookup = waits(Verb::Lookup);
+        assert!(timeout(CHANGING_WAIT * 4, &mut recall).await.is_err());
+        let _write = waits(Verb::Write);
+        assert!(timeout(CHANGING_WAIT, &mut recall).await.is_ok());
     }
 
     /// The thread of the test stands for one that an overloaded machine hardly runs.
