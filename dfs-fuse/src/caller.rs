@@ -6,7 +6,7 @@
 
 use dfs_client::Program;
 use dfs_host::procfs;
-use fuser::RequestId;
+use fuser::{Request, RequestId};
 use libc::c_int;
 use parking_lot::Mutex;
 use std::{cell::Cell, collections::HashMap, sync::Arc, time::Duration};
@@ -50,6 +50,14 @@ const ENDING: [c_int; 6] = [
 ];
 
 thread_local!(static CURRENT: Cell<Option<RequestId>> = const { Cell::new(None) });
+
+/// The id in /proc of the thread that has sent a request, or zero if the mount cannot see it.
+pub(crate) fn thread_of(request: &Request) -> u32 {
+    match procfs::is_foreign() {
+        true => 0,
+        false => request.pid(),
+    }
+}
 
 /// Records the request that this thread is handling; `None` if no program waits for it.
 pub(crate) fn enter(request: Option<RequestId>) {

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     attr, caller,
+    caller::thread_of,
     forget::{Asks, BufferedWrite, Invalidator},
     metrics::Verb,
     retries,
@@ -438,7 +439,7 @@ impl Adapter {
             }
             None => {}
         }
-        let (data, thread) = (Bytes::copy_from_slice(data), request.pid());
+        let (data, thread) = (Bytes::copy_from_slice(data), thread_of(request));
         let work = async move {
             clear_set_group(outsider).await?;
             let gives_up = || caller::is_asked_to_end(thread);

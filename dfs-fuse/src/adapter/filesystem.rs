@@ -7,7 +7,7 @@ use super::{
     names,
     shared::{Adapter, asked, caller, named},
 };
-use crate::{attr, metrics::Verb, top};
+use crate::{attr, caller::thread_of, metrics::Verb, top};
 use bytes::Bytes;
 use dfs_proto::{attr::AclKind, change::Make, extent::FileRange};
 use fuser::{
@@ -38,7 +38,7 @@ impl Filesystem for Adapter {
         let _turn = self.turn(request);
         self.reader
             .callers
-            .note_lookup(request.pid(), top::inode(parent));
+            .note_lookup(thread_of(request), top::inode(parent));
         self.look_up(parent, name, reply);
     }
 

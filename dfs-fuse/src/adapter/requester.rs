@@ -8,6 +8,7 @@
 //! Only the owner may change attributes. The kernel checks its cached owner, which another mount
 //! may have changed.
 
+use crate::caller::thread_of;
 use crate::ids;
 use dfs_host::procfs::{self, status_field};
 use dfs_proto::attr::{Attr, FileKind, GROUP_EXECUTES, SET_GROUP, SET_USER, SetAttr};
@@ -53,7 +54,7 @@ impl Requester {
         Requester {
             uid: request.uid().map(ids::user),
             gid: request.gid().map(ids::group),
-            thread: request.pid(),
+            thread: thread_of(request),
         }
     }
 

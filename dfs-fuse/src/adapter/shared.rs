@@ -4,7 +4,9 @@ use crate::forget::Proof;
 use crate::{
     accesses::Counted,
     answer::{Answers, Refuse, Request as Asked},
-    attr, errno,
+    attr,
+    caller::thread_of,
+    errno,
     forget::Invalidator,
     handles::Handles,
     handoff::{Handoff, Turn},
@@ -203,20 +205,21 @@ impl Adapter {
 
     /// Begins a request that is usually short, and that its thread waits for.
     pub(super) fn turn(&self, request: &Request) -> Turn<'_> {
-        self.invalidator.note_request(request.pid(), Proof::Applied);
+        self.invalidator
+            .note_request(thread_of(request), Proof::Applied);
         self.background_turn(request)
     }
 
     /// Records a request that belongs to a later system call than its thread's earlier reads.
     pub(super) fn note_call(&self, request: &Request) {
         self.invalidator
-            .note_request(request.pid(), Proof::Returned);
+            .note_request(thread_of(request), Proof::Returned);
     }
 
     /// Like [`Adapter::turn`], for a request that may arrive after later ones of its thread.
     pub(super) fn background_turn(&self, request: &Request) -> Turn<'_> {
         self.note(request);
-        self.handoff.turn(request.pid())
+        self.handoff.turn(thread_of(request))
     }
 
     /// Records the caller, and how far the kernel's requests have been read.
@@ -227,7 +230,7 @@ impl Adapter {
             .map(ids::user)
             .zip(request.gid().map(ids::group));
         Program::enter(user.map(|(uid, gid)| Program {
-            id: request.pid(),
+            id: thread_of(request),
             uid,
             gid,
         }));
@@ -248,12 +251,12 @@ impl Adapter {
     /// Records that the caller opens or closes a file for writing.
     pub(super) fn note_writer(&self, request: &Request) {
         self.removers
-            .note_writer(request.pid(), self.reader.clock.monotonic());
+            .note_writer(thread_of(request), self.reader.clock.monotonic());
     }
 
     /// The command that a removal belongs to. Must be called before the reply.
     pub(super) fn remover(&self, request: &Request) -> Option<Remover> {
-        let (thread, now) = (request.pid(), self.reader.clock.monotonic());
+        let (thread, now) = (thread_of(request), self.reader.clock.monotonic());
         let uid = match request.uid() {
             Some(0) if self.dfs.squashes_root() => User::NOBODY,
             uid => uid.map_or(u32::MAX, ids::user),

@@ -2,7 +2,7 @@
 
 pub mod mounts;
 
-use std::{fmt::Display, fs};
+use std::{fmt::Display, fs, sync::LazyLock};
 
 /// Returns the machine's name.
 pub fn host_name() -> Option<String> {
@@ -13,6 +13,20 @@ pub fn host_name() -> Option<String> {
 pub fn read(folder: impl Display, file: &str) -> Option<String> {
     let bytes = fs::read(format!("/proc/{folder}/{file}")).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Whether /proc belongs to another pid namespace, so that its numbers mean other processes.
+pub fn is_foreign() -> bool {
+    static IS_FOREIGN: LazyLock<bool> = LazyLock::new(|| match read("self", "status") {
+        Some(status) => is_seen_from_above(&status),
+        None => read(1, "stat").is_some(),
+    });
+    *IS_FOREIGN
+}
+
+/// Whether this proc_pid_status(5) has the numbers of several pid namespaces.
+fn is_seen_from_above(status: &str) -> bool {
+    status_field(status, "NSpid").contains('\t')
 }
 
 /// Returns the state letter of a process or thread.
@@ -36,6 +50,12 @@ pub fn status_field<'a>(status: &'a str, name: &str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_proc_of_an_outer_namespace_is_foreign() {
+        assert!(is_seen_from_above("Pid:\t812\nNSpid:\t812\t812\n"));
+        assert!(!is_seen_from_above("Pid:\t812\nNSpid:\t812\n"));
+    }
 
     #[test]
     fn a_hostile_name_does_not_shift_the_fields() {

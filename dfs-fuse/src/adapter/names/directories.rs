@@ -5,6 +5,7 @@ use crate::{
         shared::{Adapter, asked},
         squash::{Need, Squash},
     },
+    caller::thread_of,
     listing::{BareReply, Names, OpenDirectory},
     metrics::Verb,
     reading::Page,
@@ -121,7 +122,7 @@ impl Adapter {
         reply: ReplyDirectoryPlus,
     ) {
         let (callers, now) = (&self.reader.callers, self.reader.clock.monotonic());
-        let (caller, inode) = (request.pid(), top::inode(inode));
+        let (caller, inode) = (thread_of(request), top::inode(inode));
         let is_long =
             || (self.dfs.last_known(inode)).is_some_and(|attr| attr.size >= LONG_ENTRIES_MIN);
         let is_bare = || match offset {

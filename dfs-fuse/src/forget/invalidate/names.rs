@@ -194,7 +194,10 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{handoff::Handoff, metrics::{Request, Verb}};
+    use crate::{
+        handoff::Handoff,
+        metrics::{Request, Verb},
+    };
     use dfs_client::CacheHolder;
     use dfs_host::{board::Board, clock::SystemClock};
     use tokio::time::Instant;
@@ -223,7 +226,12 @@ mod tests {
         invalidator.shared.handoff.get_or_init(|| handoff);
         let place = (InodeId(7), Name::new(b"name").expect("a name"));
         let mut recall = invalidator.forget(Vec::new(), vec![place]);
-        let waits = |verb| pending.write(Request { verb, inode: InodeId(8) });
+        let waits = |verb| {
+            pending.write(Request {
+                verb,
+                inode: InodeId(8),
+            })
+        };
         let _lookup = waits(Verb::Lookup);
         assert!(timeout(CHANGING_WAIT * 4, &mut recall).await.is_err());
         let _write = waits(Verb::Write);

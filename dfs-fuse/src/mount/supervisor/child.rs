@@ -26,7 +26,7 @@ use std::{
         fd::{AsFd, BorrowedFd},
         unix::process::CommandExt,
     },
-    process::{self, Command},
+    process::Command,
     time::Duration,
 };
 
@@ -114,8 +114,7 @@ impl Child {
 
     /// The state of the main thread, unless /proc belongs to another namespace.
     pub(super) fn state(&self) -> Option<char> {
-        let own = fs::read_link("/proc/self").ok()?;
-        procfs::state(self.pid).filter(|_| own.as_os_str() == &*process::id().to_string())
+        procfs::state(self.pid).filter(|_| !procfs::is_foreign())
     }
 
     /// Whether the child has ended or is ending.
