@@ -189,7 +189,13 @@ fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) {
 }
 
 fn open(disk: &Arc<SimulatedDisk>) -> Arc<Store> {
-    let drive = Drive::new(DiskId(1), "simulated".into(), disk.clone(), 1, Some(0));
+    let drive = Drive::new(
+        DiskId(1),
+        "simulated".into(),
+        disk.clone(),
+        1,
+        Some(crate::settings::Reserve::Bytes(0)),
+    );
     let drive = Arc::new(drive.expect("a disk that works"));
     let clock = Arc::new(ManualClock::new());
     let store = Store::open(vec![drive], Some(FILESYSTEM), clock);

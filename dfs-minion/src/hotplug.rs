@@ -2,6 +2,7 @@
 
 use crate::{
     marker::{self, Marker},
+    settings::Reserve,
     store::{BLOCKS, DRAINING, Drive, Store, on_drive},
 };
 use dfs_host::{
@@ -29,7 +30,7 @@ fn declined(why: impl ToString) -> DiskRefusal {
 pub(crate) struct Hotplug {
     store: Arc<Store>,
     threads: usize,
-    reserve: Option<u64>,
+    reserve: Option<Reserve>,
     /// The source of disk ids. It is held during a change.
     random: Mutex<StdRng>,
 }
@@ -38,7 +39,7 @@ impl Hotplug {
     pub(crate) fn new(
         store: Arc<Store>,
         threads: usize,
-        reserve: Option<u64>,
+        reserve: Option<Reserve>,
         seed: u64,
     ) -> Hotplug {
         Hotplug {

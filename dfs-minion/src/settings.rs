@@ -48,9 +48,9 @@ pub struct Settings {
     #[arg(long, default_value = "", value_parser = parse_name)]
     pub rack: String,
 
-    /// Space to leave free on each disk [default: 2 % of it, 16 MiB to 1 GiB]
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
-    pub reserve: Option<u64>,
+    /// Space to leave free on each disk, in bytes or as a share like 20% [default: 2 % of it, 16 MiB to 1 GiB]
+    #[arg(long, value_name = "BYTES", value_parser = parse_reserve)]
+    pub reserve: Option<Reserve>,
 
     /// Threads for the blocking calls to each disk
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(2..=64))]
@@ -90,6 +90,37 @@ pub struct Settings {
 /// Minimum background rate in bytes per second.
 const BACKGROUND_RATE_MIN: u64 = 8 << 20;
 
+/// The space that a minion leaves free on a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reserve {
+    /// The same on each disk.
+    Bytes(u64),
+    /// A share of its file system.
+    Percent(u8),
+}
+
+impl Reserve {
+    /// The bytes on a file system of `total` bytes.
+    pub(crate) fn of(self, total: u64) -> u64 {
+        match self {
+            Reserve::Bytes(bytes) => bytes,
+            Reserve::Percent(share) => total / 100 * u64::from(share),
+        }
+    }
+}
+
+fn parse_reserve(text: &str) -> Result<Reserve, String> {
+    let Some(share) = text.trim().strip_suffix('%') else {
+        return parse_bytes(text)
+            .map(Reserve::Bytes)
+            .map_err(|why| why.to_string());
+    };
+    let share = share.trim().parse().ok().filter(|share| *share <= 90);
+    share
+        .map(Reserve::Percent)
+        .ok_or("write a whole share from 0% to 90%".to_owned())
+}
+
 impl Settings {
     /// Problems that the parsers of single values do not detect.
     pub fn review(&self) -> Vec<Finding> {
@@ -124,7 +155,7 @@ impl Settings {
             findings.push(Finding::warning(&["background-rate"], problem));
         }
         findings.extend(Finding::small("flight", self.flight, 16 << 20));
-        if let Some(reserve @ 1..) = self.reserve {
+        if let Some(Reserve::Bytes(reserve @ 1..)) = self.reserve {
             findings.extend(Finding::small("reserve", reserve, 4 << 10));
         }
         findings
@@ -182,7 +213,13 @@ mod tests {
                     --host h --rack r --reserve 1GiB --log-format json";
         let settings = Settings::parse_from(line.split_whitespace());
         assert_eq!(settings.data.len(), 2);
-        assert_eq!(settings.reserve, Some(1 << 30));
+        assert_eq!(settings.reserve, Some(Reserve::Bytes(1 << 30)));
+        assert_eq!(parse_reserve(" 20 %").map(|share| share.of(1000)), Ok(200));
+        assert!(
+            ["91%", "-1%", "%"]
+                .iter()
+                .all(|text| parse_reserve(text).is_err())
+        );
         assert_eq!(settings.flight, 48 << 20);
         assert_eq!(settings.background_rate, None);
         assert_eq!(settings.scrub_period, Duration::from_hours(14 * 24));

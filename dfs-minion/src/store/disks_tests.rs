@@ -153,7 +153,16 @@ async fn a_slow_disk_joins_later_and_none_of_its_blocks_is_called_absent() {
     slow.append(late, 0, &[10], true).await.unwrap();
     slow.disk.hold_syncs(true);
     let drive = |(id, world): (u64, &World)| {
-        Arc::new(Drive::new(DiskId(id), id.to_string(), world.disk.clone(), 2, Some(0)).unwrap())
+        Arc::new(
+            Drive::new(
+                DiskId(id),
+                id.to_string(),
+                world.disk.clone(),
+                2,
+                Some(crate::settings::Reserve::Bytes(0)),
+            )
+            .unwrap(),
+        )
     };
     let (drives, clock) = (
         Vec::from([(1, &quick), (2, &slow)].map(drive)),

@@ -12,6 +12,7 @@ use super::{
     threads::DiskThreads,
 };
 use crate::marker::{self, MarkerError};
+use crate::settings::Reserve;
 use dfs_host::{
     disk::{self, Disk, DiskSpace, PROBE, is_scarce},
     folder::FolderLock,
@@ -162,7 +163,7 @@ impl Drive {
         path: String,
         disk: Arc<dyn Disk>,
         threads: usize,
-        reserve: Option<u64>,
+        reserve: Option<Reserve>,
     ) -> io::Result<Drive> {
         let space = disk.space()?;
         let tenure = Arc::new(Tenure {
@@ -200,7 +201,9 @@ impl Drive {
             writing: Mutex::default(),
             used: AtomicU64::new(0),
             blocks: AtomicU64::new(0),
-            reserve: reserve.unwrap_or_else(|| (space.total / 50).clamp(16 << 20, 1 << 30)),
+            reserve: reserve.map_or((space.total / 50).clamp(16 << 20, 1 << 30), |set| {
+                set.of(space.total)
+            }),
             tenure,
             drains,
             marking: Mutex::default(),

@@ -102,7 +102,13 @@ pub(super) fn open_store(disk: &Arc<SimulatedDisk>) -> Arc<Store> {
 /// Opens a store on several disks, with the clock advanced by `later`.
 pub(super) fn open_all(disks: &[&Arc<SimulatedDisk>], later: Duration) -> Arc<Store> {
     let drives = (1..).zip(disks).map(|(id, disk)| {
-        let drive = Drive::new(DiskId(id), "simulated".into(), (*disk).clone(), 2, Some(0));
+        let drive = Drive::new(
+            DiskId(id),
+            "simulated".into(),
+            (*disk).clone(),
+            2,
+            Some(crate::settings::Reserve::Bytes(0)),
+        );
         Arc::new(drive.expect("a disk that works"))
     });
     let clock = Arc::new(ManualClock::new());

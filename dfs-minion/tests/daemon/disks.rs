@@ -313,7 +313,8 @@ async fn a_full_fast_disk_passes_its_oldest_blocks_to_a_slow_one() {
     disk::replace(&*hard, "class", "class.new", &[b"slow"]).expect("has space");
     let mut settings = Settings::local(Vec::new(), vec![bench.address.clone()]);
     // The reserve counts as used, so the fast disk is 200 kB below three quarters.
-    (settings.listen, settings.reserve) = ("memory:classes".into(), Some((768 << 20) - 200_000));
+    settings.reserve = Some(dfs_minion::settings::Reserve::Bytes((768 << 20) - 200_000));
+    settings.listen = "memory:classes".into();
     let disks = [("ssd", &ssd), ("hard", &hard)].map(|(path, disk)| DataDisk {
         path: path.into(),
         disk: disk.clone(),

@@ -299,7 +299,10 @@ impl Cluster {
     ) -> RunningMinion {
         let master = vec![self.address.clone()];
         let mut settings = dfs_minion::settings::Settings::local(vec![data.clone()], master);
-        (settings.identity, settings.reserve) = (Some(member.folder.clone()), reserve);
+        (settings.identity, settings.reserve) = (
+            Some(member.folder.clone()),
+            reserve.map(dfs_minion::settings::Reserve::Bytes),
+        );
         let clock = Arc::new(SkippingClock(
             Mutex::default(),
             self.clock.1,

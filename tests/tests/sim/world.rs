@@ -406,7 +406,9 @@ impl World {
         // A crash between the first registration and the marker leaves a known disk empty.
         settings.accept_new_disks = true;
         // The reserve counts as used, so these minions move each sealed block to a hard disk.
-        settings.reserve = number.is_multiple_of(2).then_some(DISK_BYTES / 10 * 8);
+        settings.reserve = number
+            .is_multiple_of(2)
+            .then_some(dfs_minion::settings::Reserve::Bytes(DISK_BYTES / 10 * 8));
         let disks = Vec::from_iter(machine.disks().enumerate().map(|(index, disk)| DataDisk {
             path: format!("disk {index} of {}", machine.place.name()),
             disk: Arc::clone(disk) as _,
