@@ -7,8 +7,8 @@ imagePullSecrets: []
 name: dfs
 # The directory of all volumes in dfs. It cannot change later. Default: /kubernetes.
 below: ""
-# The kubelets' real folder, without symbolic links.
-kubeletDir: /var/lib/kubelet
+# The kubelets' real folder, without symbolic links. Default: as before, or /var/lib/kubelet.
+kubeletDir: ""
 # Labels of the nodes that may run any pod of dfs.
 nodeSelector: {}
 
@@ -26,10 +26,13 @@ servers:
   folder: ""
   # Folders on each node for the blocks, one on each disk. They must exist. A folder that has blocks stays in use.
   disks: []
+  # Disks and keys that an upgrade may remove, such as [/mnt/old, copies].
+  drop: []
   # The master of the first node has this port, and its minion 100 more. Each further node adds 1. It cannot change.
   port: 7400
-  # Keys of master.toml and minion.toml, such as `copies: 2`.
+  # Keys of master.toml and minion.toml, such as `copies: 2`. An upgrade must repeat those that place data.
   master: {}
+  # Without `disks`, the default `reserve` is 20%, because a kubelet evicts pods below 15 % of free space.
   minion: {}
   # Each part also takes resources, tolerations and priorityClassName.
 

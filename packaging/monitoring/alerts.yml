@@ -4,7 +4,7 @@ groups:
   - name: dfs
     rules:
       - alert: DfsDaemonDown
-        expr: up{job=~"dfs.*"} == 0 unless on () dfs_master_maintenance == 1
+        expr: up{job=~"dfs.*"} == 0 unless on (job) dfs_master_maintenance == 1
         for: 2m
         labels: { severity: critical }
         annotations:

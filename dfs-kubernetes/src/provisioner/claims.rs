@@ -107,6 +107,11 @@ impl Provisioner {
         if class.provisioner != self.name {
             return Ok(());
         }
+        // A volume populator fills a claim of its own, and binds that volume to this one.
+        let group = spec.data_source_ref.and_then(|source| source.api_group);
+        if group.is_some_and(|group| !["", "snapshot.storage.k8s.io"].contains(&&*group)) {
+            return Ok(());
+        }
         if spec.volume_mode.as_deref() == Some("Block")
             || spec.selector.is_some()
             || spec.volume_attributes_class_name.is_some()

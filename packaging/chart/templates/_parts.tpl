@@ -39,7 +39,19 @@
   {{- if ne $folder ($earlier.folder | default $folder) }}
     {{- fail (printf "servers.folder cannot change: the data is in %s" $earlier.folder) }}
   {{- end }}
-  {{- dict "nodes" $nodes "folder" $folder | toYaml }}
+  {{- /* `helm upgrade --set` resets all other values. */}}
+  {{- $placing := merge (pick .Values.servers.master "copies" "copies-min") (pick .Values.servers.minion "reserve" "rack") }}
+  {{- range .Values.servers.disks }}{{ $_ := set $placing (clean .) "disk" }}{{ end }}
+  {{- $had := splitList "," ($earlier.placing | default "") | compact }}
+  {{- range (lookup "apps/v1" "Deployment" .Release.Namespace "dfs-server" | dig "spec" "template" "spec" "volumes" list) }}
+    {{- if hasPrefix "disk-" .name }}{{ $had = append $had .hostPath.path }}{{ end }}
+  {{- end }}
+  {{- range $had }}
+    {{- if not (or (hasKey $placing .) (has . $.Values.servers.drop)) }}
+      {{- fail (printf "the servers would lose %s, which places data: repeat your values, as with --reset-then-reuse-values, or list it in servers.drop" .) }}
+    {{- end }}
+  {{- end }}
+  {{- dict "nodes" $nodes "folder" $folder "placing" (keys $placing | sortAlpha | join ",") | toYaml }}
 {{- end }}
 {{- end }}
 

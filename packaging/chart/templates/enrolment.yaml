@@ -2,7 +2,10 @@
 {{- $secret := .Values.tokenSecret | default (and .Values.token "dfs-token") -}}
 apiVersion: batch/v1
 kind: Job
-metadata: {name: dfs-enrol-{{ .Release.Revision }}, namespace: {{ quote .Release.Namespace }}}
+{{- /* A Job's pod cannot change, and `helm template` always has revision 1. */}}
+metadata:
+  name: dfs-enrol-{{ .Release.Revision }}-{{ list (omit .Values "token") $secret .Chart.Version | toJson | sha256sum | trunc 8 }}
+  namespace: {{ quote .Release.Namespace }}
 spec:
   backoffLimit: 3
   # Helm leaves the Job of a failed revision behind.

@@ -66,7 +66,9 @@ spec:
         {{- end }}
 {{- end }}
 {{- with include "dfs.servers" . | fromYaml }}
-{{ include "dfs.workload" (list $ (include "dfs.deployment" $ | fromYaml) $.Values.servers) }}
+{{- $part := deepCopy $.Values.servers }}
+{{- if not (or $part.disks (hasKey $part.minion "reserve")) }}{{ $_ := set $part.minion "reserve" "20%" }}{{ end }}
+{{ include "dfs.workload" (list $ (include "dfs.deployment" $ | fromYaml) $part) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -82,5 +84,9 @@ metadata:
   name: dfs-servers
   namespace: {{ quote $.Release.Namespace }}
   annotations: {helm.sh/resource-policy: keep}
-data: {nodes: {{ join "," .nodes | quote }}, folder: {{ quote .folder }}, port: {{ quote $.Values.servers.port }}}
+data:
+  nodes: {{ join "," .nodes | quote }}
+  folder: {{ quote .folder }}
+  port: {{ quote $.Values.servers.port }}
+  placing: {{ quote .placing }}
 {{- end }}

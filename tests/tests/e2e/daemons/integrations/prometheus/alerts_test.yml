@@ -6,6 +6,7 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'up{job="dfs"}', values: 1+0x29 0+0x90 }
+      - { series: 'dfs_master_maintenance{job="dfs-other"}', values: 0+0x49 1+0x70 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 29m, exp_samples: [] }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
