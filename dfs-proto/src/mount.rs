@@ -77,7 +77,7 @@ pub struct MountHealth {
     pub build: String,
     /// The setting that mounts it at each boot, if any.
     pub starter: Option<Starter>,
-    /// The boot of its machine, and the process id of its supervisor.
+    /// A number that changes with each boot and each clean end, and the process id of its supervisor.
     pub run: (u64, u32),
     /// See [`Lineage::handovers`].
     pub reloads: u64,

@@ -1,9 +1,17 @@
 //! Reports the mount's health to the master: at its start, after each change, and at its end.
 
 use dfs_client::Dfs;
-use dfs_host::{boot, version};
-use dfs_proto::mount::{Ending, Lineage, MountHealth};
-use std::{path::Path, time::Duration};
+use dfs_host::{boot, paths, version};
+use dfs_proto::{
+    checksum::Crc32c,
+    mount::{Ending, Lineage, MountHealth},
+};
+use std::{
+    fs::{self, File},
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    path::{Path, PathBuf},
+    time::Duration,
+};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
@@ -17,6 +25,27 @@ const UNSENT_AFTER: Duration = Duration::from_secs(10);
 /// An unmount waits at most this long for its report.
 const FAREWELL_MAX: Duration = Duration::from_millis(500);
 
+/// A file that exists from a mount's start to its clean end, or to the next boot.
+fn sign(dir: &Path) -> PathBuf {
+    paths::run().join(format!(
+        "{:08x}.mounted",
+        Crc32c::of(dir.as_os_str().as_bytes()).0
+    ))
+}
+
+/// A number that stays only across kills and reloads. The master thus takes no end for a crash that it
+/// has merely missed. Machines in containers share the kernel's number of the boot.
+fn series(dir: &Path) -> u64 {
+    let began = || {
+        boot::starter(dir)?;
+        // Both fail if they exist.
+        let _ = (fs::create_dir(paths::run()), File::create_new(sign(dir)));
+        let made = sign(dir).metadata().ok()?;
+        Some((made.mtime() << 30 | made.mtime_nsec()).unsigned_abs())
+    };
+    boot::id().unwrap_or(0) ^ began().unwrap_or(0)
+}
+
 /// The report of one serving process.
 #[derive(Clone)]
 pub(super) struct Reporter(Dfs, MountHealth);
@@ -27,7 +56,7 @@ impl Reporter {
             point: dir.display().to_string(),
             build: version::get().to_owned(),
             starter: boot::starter(dir),
-            run: (boot::id().unwrap_or(0), lineage.supervisor.unwrap_or(0)),
+            run: (series(dir), lineage.supervisor.unwrap_or(0)),
             reloads: lineage.handovers,
             crashes: lineage.crashes,
             aborts: lineage.aborts,
@@ -70,6 +99,8 @@ impl Reporter {
 
     /// Reports a clean end, if the master may expect this mount.
     pub(super) async fn end(self) {
+        // Most mounts have none.
+        let _ = fs::remove_file(sign(self.1.point.as_ref()));
         let mut health = self.present();
         let is_expected = self.1.starter.or(health.starter).is_some();
         let Some(session) = self.0.session_id().filter(|_| is_expected) else {
@@ -82,7 +113,7 @@ impl Reporter {
             });
             self.0.describe_mount(session, health).await
         };
-        // The master then takes the end for a crash.
+        // Without it, the master only notices that the mount is absent.
         let _ = timeout(FAREWELL_MAX, farewell).await;
     }
 }

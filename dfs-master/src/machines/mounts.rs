@@ -35,7 +35,10 @@ fn updated(
     now: Timestamp,
 ) -> MountRecord {
     let last = known.map(|known| &known.health);
-    let counted = last.filter(|last| last.run == health.run);
+    // A reload from 0.5.0 changes the first number of the run.
+    let is_reload =
+        |last: &MountHealth| last.run.1 == health.run.1 && last.reloads < health.reloads;
+    let counted = last.filter(|last| last.run == health.run || is_reload(last));
     // Only a mount with a starter reports its end.
     let was_killed = last.is_some_and(|last| {
         let is_same_boot = last.run.0 == health.run.0;
