@@ -181,7 +181,7 @@ impl Admin {
             && lacks_key(address)
             && let Some(Revised { client, revision }) = relay(point).await
         {
-            let why = "this request needs an identity: run it with sudo on a master's machine, or name one with --identity";
+            let why = "this request needs an identity: run it with sudo on a master's machine, or name one with --identity. `df .` shows your quota without one";
             let (address, relayed) = (address.clone(), Some(why.to_owned()));
             return Ok(Admin {
                 client,

@@ -30,6 +30,7 @@ mod top;
 mod transfer;
 mod trust;
 mod up;
+mod volumes;
 mod why;
 
 use args::{Command, Line};
@@ -158,6 +159,7 @@ async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(
         Command::Cold(args) => files::cold::run(args, out).await,
         Command::Machine(args) => machine::run(args, out).await,
         Command::Kubernetes(args) => setup::kubernetes::run(args, out).await,
+        Command::Volumes(args) => volumes::run(args, out).await,
         Command::Disk(args) => setup::disk::run(args, out).await,
         Command::Events(args) => machine::events(args, out).await,
         Command::Minion(args) => minion::run(args, out).await,

@@ -26,5 +26,6 @@ pub mod signals;
 pub mod task;
 pub mod threads;
 pub mod version;
+pub mod volume;
 
 pub use settings::{identity, paths};

@@ -115,7 +115,7 @@ const LAYERS: &[(&str, Layers)] = &[
                 &[
                     "clock", "disk", "limits", "settings", "logs", "notify", "runtime", "signals",
                     "boot", "buffers", "folder", "paging", "procfs", "progress", "task", "threads",
-                    "version",
+                    "version", "volume",
                 ],
             ),
             (
@@ -274,7 +274,7 @@ const LAYERS: &[(&str, Layers)] = &[
                 5,
                 &[
                     "check", "masters", "minion", "why", "bench", "complete", "manual", "backup",
-                    "setup", "up", "machine", "offsite",
+                    "setup", "up", "machine", "offsite", "volumes",
                 ],
             ),
             (6, &["main"]),

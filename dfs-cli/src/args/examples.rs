@@ -209,6 +209,15 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "sudo dfs kubernetes --image registry.example/dfs:0.5.0",
         "Print the driver's manifests.",
     ),
+    (
+        "sudo dfs volumes enable",
+        "Let containers use `driver: dfs`.",
+    ),
+    ("sudo dfs volumes disable", "Stop offering that driver."),
+    (
+        "sudo dfs init --copies 2",
+        "Begin a cluster of two servers and a witness.",
+    ),
     ("dfs machine list", "Show each machine's state."),
     (
         "sudo dfs machine reboot",

@@ -148,7 +148,7 @@ pub(crate) struct PolicySet {
     #[arg(long, value_name = "NUMBER", required_unless_present_any = ["snapshots", "cold"])]
     pub(crate) copies: Option<u32>,
 
-    /// Minimum copies required for a write [default: 2, capped at --copies]
+    /// Minimum copies required for a write [default: 2, capped at --copies; 1 on two servers with a witness]
     #[arg(long, value_name = "NUMBER", requires = "copies")]
     pub(crate) copies_min: Option<u32>,
 

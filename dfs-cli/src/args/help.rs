@@ -17,6 +17,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
             "reload",
             "sync",
             "conflicts",
+            "volumes",
             "kubernetes",
         ],
     ),

@@ -19,6 +19,7 @@ mod tools;
 mod transfer;
 mod trust;
 mod up;
+mod volumes;
 
 pub(crate) use authority::{Authority, AuthorityExport, AuthorityIssuer};
 pub(crate) use cluster::{
@@ -50,6 +51,7 @@ pub(crate) use trust::{
     Machine, Revoke, Rights,
 };
 pub(crate) use up::{Down, Up};
+pub(crate) use volumes::{Volumes, VolumesEnable};
 
 #[cfg(test)]
 pub(crate) use examples::EXAMPLES;
@@ -228,6 +230,9 @@ pub(crate) enum Command {
     Sync(SyncMount),
     /// List late changes that were set aside, and take or discard them
     Conflicts(Conflicts),
+    /// Provide volumes to Docker and Podman
+    #[command(subcommand)]
+    Volumes(Volumes),
     /// Print the manifests of the Kubernetes driver, for `kubectl apply -f -`
     ///
     /// The first run creates the directory of the volumes, and two identities that are limited to it.

@@ -35,6 +35,11 @@ pub(crate) struct Init {
     #[arg(long, value_name = "N", value_parser = super::master::parse_count)]
     pub(crate) masters: Option<u8>,
 
+    /// Copies of all data: 3, or 2 for two servers and a witness. With 2, writes continue with one
+    /// copy while a server is down [default: as before, or 3]
+    #[arg(long, value_name = "N", conflicts_with = "master", value_parser = clap::value_parser!(u8).range(2..=3))]
+    pub(crate) copies: Option<u8>,
+
     /// Do not create a minion on this machine
     #[arg(long, conflicts_with = "data")]
     pub(crate) no_minion: bool,

@@ -57,8 +57,10 @@ async fn set(args: &args::PolicySet, out: &mut dyn Write) -> Result<(), Failure>
         )?;
     }
     if let Some(wanted) = args.copies {
-        let least = args.copies_min.unwrap_or(wanted.min(2));
-        let copies = Copies { wanted, least };
+        let copies = match args.copies_min {
+            Some(least) => Copies { wanted, least },
+            None => admin.status_again().await?.policy_for(wanted),
+        };
         ask_patiently!(admin, &path, set_policy(attr.inode, Some(copies))).await?;
     }
     let mut job = Job::new(admin, place, &args.named.master);

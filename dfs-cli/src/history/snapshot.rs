@@ -103,7 +103,13 @@ fn valid(text: &str) -> Result<Name, Failure> {
         .ok()
         .filter(|_| !is_time && !text.contains(char::is_control));
     name.ok_or_else(|| {
-        Failure::Declined(format!("{text:?} cannot name a snapshot: use a file name that is no time, such as before-upgrade"))
+        let why = match is_time {
+            true => "it reads as a time",
+            false => "a snapshot covers the whole file system, and takes no path",
+        };
+        Failure::Declined(format!(
+            "{text:?} cannot name a snapshot: {why}; give only a name, such as before-upgrade"
+        ))
     })
 }
 

@@ -6,12 +6,13 @@ use super::{
     disks,
     enrol::Slot,
     founder::Founder,
+    invitations::{Invitation, invitations, next_steps},
     report::Member,
     site::{Installation, Part},
     start,
 };
 use crate::{
-    args::{self, Guest},
+    args,
     failure::Failure,
     keyring::keyring,
     mounts::clusters,
@@ -19,31 +20,14 @@ use crate::{
     obstacle::Obstacle,
     place,
     text::{print, printable},
-    trust::{
-        invite::{join_line, roles},
-        link::{DIAL_TIMEOUT, soon},
-    },
+    trust::link::{DIAL_TIMEOUT, Trust, soon},
 };
 use dfs_host::{folder::note_addresses, paths};
-use dfs_proto::{
-    service::Status,
-    wire::{Address, Greeting, ServiceKind, dial_as},
-};
-use dfs_trust::{Role, Secret};
+use dfs_proto::wire::{Address, Greeting, ServiceKind, dial_as};
+use dfs_trust::Role;
 use nix::unistd::geteuid;
 use serde_json::json;
-use std::{collections::BTreeSet, io::Write, os::unix::fs::MetadataExt, path::Path};
-
-/// Machines that the default number of copies needs.
-const MACHINES_WANTED: usize = 3;
-
-/// A token for one machine.
-struct Invitation {
-    /// The known machine that it is for.
-    machine: Option<String>,
-    token: Secret<String>,
-    is_for_master: bool,
-}
+use std::{io::Write, os::unix::fs::MetadataExt, path::Path};
 
 /// Runs `dfs init`.
 pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Failure> {
@@ -51,6 +35,11 @@ pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Fa
     let named = place::chosen(&args.master).transpose()?;
     let named = named.and_then(|masters| masters.addresses.into_iter().next());
     let quickstart = named.as_ref().and_then(clusters::quickstart_of);
+    if args.copies.is_some() && named.is_some() {
+        return Err(Failure::Usage(
+            "--copies is for this machine's installed master; unset DFS_MASTER",
+        ));
+    }
     let (founder, member) = match &quickstart {
         Some(folder) => of_quickstart(folder, &args.machine).await?,
         None => of_installation(named, args).await?,
@@ -70,7 +59,7 @@ pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Fa
     };
     if args.json {
         let mut report = member.as_json(status.filesystem);
-        let as_json = |one: &Invitation| json!({ "machine": one.machine, "token": one.token.expose(), "master": one.is_for_master });
+        let as_json = |one: &Invitation| json!({ "machine": one.machine, "token": one.token.expose(), "master": one.is_for_master(), "stores": one.stores() });
         report["master"] = json!(founder.address);
         report["page"] = json!(status.page);
         report["invitations"] = invitations.iter().map(as_json).collect();
@@ -93,7 +82,7 @@ pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Fa
         let machines = printable(excluded.join(", ").as_bytes());
         print(out, format!("Cut off until they join: {machines}"))?;
     }
-    print(out, next_steps(&founder, &status, &invitations))
+    print(out, next_steps(&founder, &status, &invitations).await?)
 }
 
 async fn of_quickstart(folder: &Path, args: &args::Machine) -> Result<(Founder, Member), Failure> {
@@ -198,6 +187,9 @@ async fn start_master(site: &mut Installation, args: &args::Init) -> Result<Addr
             settings.set("listen", Vec::<String>::new());
         }
     }
+    if let Some(copies) = args.copies {
+        set_copies(site, copies.into()).await?;
+    }
     disks::hand_over(&paths::authority(), site.master.owner())?;
     if !site.master.runs_unmanaged() {
         if site.master.settings.is_changed() {
@@ -208,6 +200,32 @@ async fn start_master(site: &mut Installation, args: &args::Init) -> Result<Addr
         site.master.daemon.start().await?;
     }
     Ok(site.master_socket())
+}
+
+/// Changes the settings of a lone master. Further masters get them when they join.
+async fn set_copies(site: &mut Installation, copies: i64) -> Result<(), Failure> {
+    let wanted = [("copies", copies), ("copies-min", copies - 1)];
+    let is_set =
+        |(key, value): &(&str, i64)| site.master.settings.get(key) == Some(value.to_string());
+    if wanted.iter().all(is_set) {
+        return Ok(());
+    }
+    if site.mastered().is_some() {
+        if !site.master.runs_unmanaged() {
+            site.master.daemon.start().await?;
+        }
+        let group = Trust::at(site.master_socket()).await?.admin.group().await?;
+        if site.master.runs_unmanaged() || group.is_some_and(|group| group.masters.len() > 1) {
+            return Err(Failure::Declined(format!(
+                "this file system runs already; change all its files with: sudo dfs policy set /mnt/dfs --copies {copies} --copies-min {}",
+                copies - 1
+            )));
+        }
+    }
+    for (key, value) in wanted {
+        site.master.settings.set(key, value);
+    }
+    Ok(())
 }
 
 /// The socket of a running master, which must be on this machine.
@@ -235,115 +253,4 @@ async fn socket_of(address: Address) -> Result<Address, Obstacle> {
     socket
         .await
         .ok_or_else(|| Obstacle::RemoteMaster(address.to_string()))
-}
-
-/// Invites the machines that still use plain TCP, or else those that three copies and the masters need.
-async fn invitations(
-    founder: &Founder,
-    status: &Status,
-    masters: Option<u8>,
-) -> Result<Vec<Invitation>, Failure> {
-    let storing: BTreeSet<_> = status.minions.iter().map(|one| &one.host).collect();
-    let mut invitations = Vec::new();
-    for machine in &status.security.awaited {
-        let guest = match status.sessions.iter().any(|one| one.host == *machine) {
-            _ if !storing.contains(machine) => Guest::Client,
-            true => Guest::Machine,
-            false => Guest::Minion,
-        };
-        invitations.push(invitation(founder, guest, Some(machine.clone())).await?);
-    }
-    if status.security.notice().is_some() {
-        return Ok(invitations);
-    }
-    let machines = MACHINES_WANTED.saturating_sub(storing.len());
-    let group = founder.trust.admin.group().await?;
-    let missing = |wanted: usize| {
-        group
-            .as_ref()
-            .map_or(0, |group| wanted.saturating_sub(group.masters.len()))
-    };
-    let masters = match masters {
-        Some(wanted) => missing(wanted.into()),
-        // By default, only the machines that are invited anyway get masters, if they make a group.
-        None => Some(missing(MACHINES_WANTED))
-            .filter(|masters| *masters <= machines)
-            .unwrap_or(0),
-    };
-    for number in 0..machines.max(masters) {
-        let guest = match number < masters {
-            true if number < machines || storing.len() < MACHINES_WANTED => Guest::All,
-            true => Guest::Master,
-            false => Guest::Machine,
-        };
-        invitations.push(invitation(founder, guest, None).await?);
-    }
-    Ok(invitations)
-}
-
-async fn invitation(
-    founder: &Founder,
-    guest: Guest,
-    machine: Option<String>,
-) -> Result<Invitation, Failure> {
-    Ok(Invitation {
-        token: founder.invite(roles(guest), machine.clone()).await?,
-        machine,
-        is_for_master: roles(guest).contains(&Role::Master),
-    })
-}
-
-fn next_steps(founder: &Founder, status: &Status, invitations: &[Invitation]) -> String {
-    let sudo = if geteuid().is_root() { "sudo " } else { "" };
-    let is_open = status.security.notice().is_some();
-    let mut lines = vec![match invitations {
-        [] if !is_open => "Only admitted machines have access, and all network traffic is encrypted.",
-        [Invitation { machine: Some(_), .. }, ..] => "Still OPEN until these machines have joined. On each, within 1 h:",
-        _ if is_open => "Still OPEN: a daemon or mount without an identity is connected.",
-        _ => "Three copies need three machines. Paste one line on each further machine, within 1 h:",
-    }
-    .to_owned()];
-    for Invitation { machine, token, .. } in invitations {
-        lines.extend(
-            machine
-                .iter()
-                .map(|name| format!("on {}:", printable(name.as_bytes()))),
-        );
-        lines.push(format!("  {}", join_line(token)));
-    }
-    let masters = invitations.iter().filter(|one| one.is_for_master).count();
-    if masters > 0 {
-        let which = if masters < invitations.len() {
-            format!("The first {masters} machines")
-        } else {
-            "These machines".to_owned()
-        };
-        lines.push(format!(
-            "{which} also become masters, and each master holds the authority. For lines without that: {sudo}dfs init --masters 1"
-        ));
-    }
-    if is_open {
-        lines.push(format!(
-            "To cut off all that have not joined: {sudo}dfs init --close"
-        ));
-    }
-    if network::is_loopback(&founder.route.hosts[0]) {
-        let mut ports = status
-            .security
-            .listen
-            .iter()
-            .flat_map(|at| network::split(at));
-        let first = match ports.all(|(host, _)| network::is_loopback(host)) {
-            true => "set `listen` in master.toml, restart the master, and",
-            false => "the port is open on other addresses too, so",
-        };
-        lines.push(format!(
-            "Other machines cannot reach {}: {first} run `{sudo}dfs init --advertise HOST`.",
-            founder.address
-        ));
-    }
-    lines.push(format!(
-        "More: {sudo}dfs invite. Save the authority: {sudo}dfs authority export FILE"
-    ));
-    lines.join("\n")
 }

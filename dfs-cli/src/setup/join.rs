@@ -84,7 +84,10 @@ pub(crate) async fn run(
         None => principals
             .next()
             .filter(|_| member.minions.is_empty())
-            .map(|one| format!("{one}{limit}")),
+            .map(|one| match one.role {
+                Role::Admin => "an administrator".to_owned(),
+                role => format!("a {}{limit}", role.as_str()),
+            }),
     };
     print(out, member.as_text(role))?;
     if let Some(group) = &member.master {

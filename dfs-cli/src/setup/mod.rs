@@ -8,6 +8,7 @@ mod disks;
 mod enrol;
 mod founder;
 pub(crate) mod init;
+mod invitations;
 pub(crate) mod join;
 pub(crate) mod keep;
 pub(crate) mod kubernetes;

@@ -223,7 +223,7 @@ pub(crate) fn minions(status: &Status) -> String {
             minion.minion.to_string(),
             minion_state(minion, status).to_owned(),
             span(minion.heartbeat_age_ms),
-            sum(|disk| disk.bytes_free),
+            sum(|disk| disk.bytes_free * u64::from(disk.failed.is_none())),
             sum(|disk| disk.bytes_total),
             thousands(minion.replicas),
             disks(minion),

@@ -99,6 +99,9 @@ fn create(path: &Path, text: &str) -> Result<(), Failure> {
         .mode(0o600)
         .open(path);
     let mut file = opened.map_err(|error| unwritable(path, error))?;
+    // The user of sudo must be able to move the file away. A file system may refuse the change.
+    let id = |name| std::env::var(name).ok()?.parse().ok();
+    let _ = std::os::unix::fs::fchown(&file, id("SUDO_UID"), id("SUDO_GID"));
     let written = file
         .write_all(text.as_bytes())
         .and_then(|()| file.sync_all());

@@ -301,7 +301,7 @@ problems! {
         _ => say(format!("{alive} of {all} minions are alive, {least} are needed to write."), format!("Start the missing minions with {}.", advice::start("minion"))),
     }.failure();
     PolicyUnmet POLICY_UNMET "policy_unmet" { directories: usize } => say(
-        format!("{directories} directories have a policy that demands more copies at once than there are minions: writes below them wait."),
+        format!("Writes wait below {directories} director{}, whose policy needs more minions than are alive.", if directories == 1 { "y" } else { "ies" }),
         format!("`dfs policy list` says which. Start the missing minions with {}, or set a lower --copies-min.", advice::start("minion")),
     ).failure();
     MinionSilent MINION_SILENT "minion_silent" { minion: MinionId, host: String } => say(
@@ -326,10 +326,11 @@ problems! {
         format!("Minion {minion} on {host} is {days} d behind with scrubbing: bit rot may go unnoticed."),
         format!("It catches up by itself. If it does not, raise its `scrub-period` or any `background-rate`, and restart it with {}.", advice::restart("minion")),
     ).about(minion);
-    DiskFailed DISK_FAILED "disk_failed" { minion: MinionId, host: String, path: String, why: String, is_last: bool } => say(
+    DiskFailed DISK_FAILED "disk_failed" { minion: MinionId, host: String, path: String, why: String, is_last: bool, waits: bool } => say(
         format!("Disk {path} of minion {minion} on {host} is out of service: {why}."),
         format!(
-            "Its blocks are copied from other minions. On {host}, unmount it, mount the repaired or a new disk there, and run `sudo dfs disk add {}`.{}",
+            "{} On {host}, unmount it, mount the repaired or a new disk there, and run `sudo dfs disk add {}`.{}",
+            if waits { "The repair waits for a disk." } else { "Its blocks are copied from other minions." },
             shell_word(&path),
             if is_last { String::new() } else { format!(" Without a replacement, run `sudo dfs disk remove {}`.", shell_word(&path)) },
         ),
@@ -401,6 +402,10 @@ problems! {
             (None, _) => format!("Add minions with {INVITE}."),
         }),
     };
+    OneCopyMeanwhile ONE_COPY_MEANWHILE "one_copy_meanwhile" {} => say(
+        "Only one minion stores, so new data has one copy until a second is back.",
+        format!("Start the other minion with {}, or replace its failed disk. The second copies then follow by themselves.", advice::start("minion")),
+    );
 
     Conflicts CONFLICTS "conflicts" { folders: String } => say(
         "Late changes could not be applied, and were set aside.",

@@ -116,10 +116,10 @@ impl Directories {
                             InodeId::ROOT,
                             name,
                             Make::Directory,
-                            terms.mode.unwrap_or(0o777),
+                            terms.directory.mode.unwrap_or(0o777),
                             Caller {
-                                uid: terms.uid,
-                                gid: terms.gid,
+                                uid: terms.directory.uid,
+                                gid: terms.directory.gid,
                                 umask: 0,
                             },
                         )
@@ -130,9 +130,10 @@ impl Directories {
                 self.admin().await?,
                 self.dfs.lookup(InodeId::ROOT, name).await?.inode,
             );
-            if terms.copies.is_some() {
+            if let Some(wanted) = terms.directory.copies {
+                let copies = admin.status(within(TIMEOUT)).await??.policy_for(wanted);
                 admin
-                    .set_policy(within(TIMEOUT), directory, terms.copies)
+                    .set_policy(within(TIMEOUT), directory, Some(copies))
                     .await??;
             }
             let limits = Limits {

@@ -4,11 +4,7 @@ use crate::{
     cluster::mount_flags,
     error::{Error, refuse},
 };
-use dfs_proto::{
-    block::{COPIES_MAX, Copies},
-    name::Name,
-    time::Timestamp,
-};
+use dfs_proto::{name::Name, time::Timestamp};
 use k8s_openapi::api::storage::v1::StorageClass;
 use nix::mount::MsFlags;
 use std::num::NonZeroU64;
@@ -16,11 +12,8 @@ use std::num::NonZeroU64;
 /// The parameters of a class.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Terms {
-    pub(super) copies: Option<Copies>,
+    pub(super) directory: dfs_host::volume::Terms,
     pub(super) inodes: Option<u64>,
-    pub(super) mode: Option<u16>,
-    pub(super) uid: u32,
-    pub(super) gid: u32,
 }
 
 impl Terms {
@@ -33,40 +26,14 @@ impl Terms {
                     "the StorageClass has the parameter {key:?}: {value:?}; create it again {remedy}"
                 ))
             };
-            match (key.as_str(), value.trim()) {
-                ("copies", count) => {
-                    let wanted = count
-                        .parse()
-                        .ok()
-                        .filter(|count| (1..=COPIES_MAX).contains(count));
-                    let wanted = wanted
-                        .ok_or_else(|| wrong(&format!("with a number from 1 to {COPIES_MAX}")))?;
-                    terms.copies = Some(Copies {
-                        wanted,
-                        least: wanted.min(2),
-                    });
+            match terms.directory.set(key, value) {
+                Some(read) => read.map_err(|form| wrong(&format!("with {form}")))?,
+                None if key == "inodes" => {
+                    let count = quantity(value.trim());
+                    terms.inodes =
+                        Some(count.map_err(|_| wrong("with a number such as \"100000\""))?)
                 }
-                ("inodes", count) => {
-                    terms.inodes = Some(
-                        quantity(count).map_err(|_| wrong("with a number such as \"100000\""))?,
-                    )
-                }
-                ("mode", octal) => {
-                    let mode = u16::from_str_radix(octal, 8)
-                        .ok()
-                        .filter(|mode| *mode <= 0o7777);
-                    terms.mode =
-                        Some(mode.ok_or_else(|| wrong("with an octal mode such as \"0770\""))?);
-                }
-                (which @ ("uid" | "gid"), number) => {
-                    let id = number.parse().ok().filter(|id| *id < u32::MAX);
-                    *if which == "uid" {
-                        &mut terms.uid
-                    } else {
-                        &mut terms.gid
-                    } = id.ok_or_else(|| wrong("with a number such as \"1000\""))?;
-                }
-                _ => return Err(wrong("with only copies, inodes, mode, uid and gid")),
+                None => return Err(wrong("with only copies, inodes, mode, uid and gid")),
             }
         }
         Ok(terms)
@@ -193,8 +160,8 @@ mod tests {
                 ..Default::default()
             })
         };
-        assert_eq!(read("mode", " 2770").unwrap().mode, Some(0o2770));
-        assert_eq!(read("gid", "50").unwrap().gid, 50);
+        assert_eq!(read("mode", " 2770").unwrap().directory.mode, Some(0o2770));
+        assert_eq!(read("gid", "50").unwrap().directory.gid, 50);
         for (key, value) in [
             ("mode", "999"),
             ("copies", "99"),

@@ -65,8 +65,8 @@ fn repair(repairs: &RepairProgress, lacking: u64) -> Markup {
         } @else if lacking > 0 {
             dd.lead { "Waiting" }
             dd {
-                "A repair needs a good copy and another minion with space. A dead minion has "
-                "until " code { "--repair-after" } " to return."
+                "A repair needs a good copy, and another minion with a working disk and space. "
+                "For a dead minion, it first waits for " code { "--repair-after" } "."
             }
         } @else {
             dd.lead { "Idle" }

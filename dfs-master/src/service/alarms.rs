@@ -91,6 +91,16 @@ fn of_minions(health: &Health<'_>, found: &mut Vec<Problem>) {
     if all == 0 || alive < least {
         found.push(Problem::TooFewMinions { alive, all, least });
     }
+    let stores = |one: &&MinionStatus| one.disks.iter().any(|disk| disk.failed.is_none());
+    let storing = health
+        .minions
+        .iter()
+        .filter(is_alive)
+        .filter(stores)
+        .count();
+    if (storing, least) == (1, 1) && health.copies.1.wanted > 1 && health.away.is_empty() {
+        found.push(Problem::OneCopyMeanwhile {});
+    }
     if let directories @ 1.. = health.unwritable {
         found.push(Problem::PolicyUnmet { directories });
     }
@@ -120,7 +130,9 @@ fn of_minion(health: &Health<'_>, one: &MinionStatus, found: &mut Vec<Problem>) 
 }
 
 fn of_disks(health: &Health<'_>, one: &MinionStatus, found: &mut Vec<Problem>) {
-    let is_last = one.disks.iter().all(|disk| disk.failed.is_some());
+    let works = |one: &&MinionStatus| one.disks.iter().any(|disk| disk.failed.is_none());
+    let is_last = !works(&one);
+    let has_target = health.minions.iter().filter(works).count() >= health.copies.1.wanted as usize;
     for disk in &one.disks {
         let (minion, host, path) = (one.minion, one.host.clone(), disk.path.clone());
         let drains = health
@@ -134,6 +146,7 @@ fn of_disks(health: &Health<'_>, one: &MinionStatus, found: &mut Vec<Problem>) {
                 path,
                 why,
                 is_last,
+                waits: is_last && !has_target,
             }),
             None if is_full(disk) && !drains => {
                 found.push(Problem::DiskFull { minion, host, path })

@@ -9,6 +9,7 @@ use crate::{
 };
 use dfs_host::report::{disk_drain_note, minion_drain_note, reach_alarm};
 use dfs_proto::{
+    block::Copies,
     error::FsError,
     id::{InodeId, SessionId},
     log::StandbyStatus,
@@ -227,11 +228,24 @@ impl AdminService {
         Ok(machines::recovered::qualify(leader, all))
     }
 
+    /// The copies that new files should get, and can get now. A policy of the root may lower both to two.
+    fn usual_copies(&self) -> Result<(u32, Copies), FsError> {
+        let leader = &self.leader;
+        let wanted = leader.host.settings.copies.unwrap_or(3);
+        let root = leader.reader.policy(InodeId::ROOT)?;
+        Ok(
+            match root.filter(|root| (2..wanted).contains(&root.wanted)) {
+                Some(root) => (root.wanted, leader.minions.copies(Some(root))),
+                None => (wanted, leader.minions.copies(None)),
+            },
+        )
+    }
+
     /// The state of the cluster without the sessions, which are costly to list.
     pub fn overview(&self) -> Result<Status, FsError> {
         let leader = &self.leader;
         let now = leader.now();
-        let copies = leader.minions.copies(None);
+        let (wanted, copies) = self.usual_copies()?;
         let (under_replicated, surveyed) = {
             let survey = leader.repair.replicas.survey.lock();
             let last = survey.last();
@@ -257,7 +271,7 @@ impl AdminService {
         let reserve = leader.space.reserve.lock().held();
         let preserved = leader.standby.preserved.lock().iter().copied().collect();
         let health = Health {
-            copies: (leader.host.settings.copies.unwrap_or(3), copies),
+            copies: (wanted, copies),
             minions: &minions,
             machines: &machines::list(leader)?,
             drains: &self.drains(),

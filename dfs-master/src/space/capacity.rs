@@ -57,6 +57,15 @@ pub fn shown_space(roster: &Roster, copies: Copies) -> (u64, u64) {
         let (total, free) = total_and_free(roster, fewer);
         most = (most.0.max(scaled(total)), most.1.max(scaled(free)));
     }
+    // After the loss of a minion's last disk, the same files take fewer copies.
+    let members = staying(roster).into_iter();
+    let storing = members
+        .map(|member| u32::from(member.working_disks() > 0))
+        .sum();
+    if (copies.least..copies.wanted).contains(&storing) {
+        let (total, free) = total_and_free(roster, storing);
+        most.0 = most.0.max(most.1 + total.saturating_sub(free));
+    }
     most
 }
 

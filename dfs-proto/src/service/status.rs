@@ -2,6 +2,7 @@
 
 use super::{Alarm, Security};
 use crate::{
+    block::Copies,
     id::{DiskId, FilesystemId, MinionId, SessionId},
     log::StandbyStatus,
     minion::{DiskState, Liveness},
@@ -125,6 +126,17 @@ pub struct Status {
 }
 
 impl Status {
+    /// The policy with `wanted` copies. A write needs two, unless the cluster has chosen one so
+    /// that the last of two minions can continue.
+    pub fn policy_for(&self, wanted: u32) -> Copies {
+        let is_pair = self.minions.len().min(wanted as usize) == 2;
+        let least = match is_pair && (self.copies, self.copies_min) == (2, 1) {
+            true => 1,
+            false => wanted.min(2),
+        };
+        Copies { wanted, least }
+    }
+
     /// Prepares the status for a client: removes the other clients, and the disk ids, which prove a
     /// minion number.
     pub fn reduce_to_health(&mut self) {

@@ -24,7 +24,7 @@ fn units_are_clean() {
     // The binaries need not be installed, and a template is verified as one of its instances.
     let said = shell::ok(&format!(
         "cd {}/packaging/systemd
-         for unit in *.service; do
+         for unit in *.service *.socket; do
              sed 's|/usr/bin/dfs[-a-z]*|/bin/true|' $unit > {at}/${{unit/@/@mnt-dfs}}
          done
          cd {at} && systemd-analyze verify --recursive-errors=one ./*.service",

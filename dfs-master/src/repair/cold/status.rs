@@ -86,7 +86,7 @@ fn idleness(inputs: &PlacementInputs<'_>) -> Result<Option<String>, FsError> {
     let (now, fill) = (inputs.repair.proposer.now(), inputs.fill / 10);
     Ok(match (inputs.settings.after, inputs.beginning()?) {
         (ColdAfter::Never, _) => Some("`dfs cold after never` is set".to_owned()),
-        _ if inputs.fill <= FILLS[0] => Some(format!("dfs fills {fill} % of the space that it can use, and coding begins above {} %", FILLS[0] / 10)),
+        _ if inputs.fill <= FILLS[0] => Some(format!("erasure coding starts at {} % full (now {fill} %)", FILLS[0] / 10)),
         (_, from) => from.filter(|from| now < *from).map(|from| {
             format!(
                 "coding begins in {}, or with `dfs cold after auto`; that ends the way back to 0.2.0",

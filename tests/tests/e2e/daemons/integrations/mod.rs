@@ -6,6 +6,7 @@
 mod browser;
 mod cargo_install;
 mod kubernetes;
+mod machines;
 mod package;
 mod prometheus;
 mod sharing;

@@ -49,6 +49,7 @@ mod waiting_as_root {
             break_disk(&c, "disk1");
             let add = printed(&a, kind::DISK_FAILED, "disk add");
             c.ok("dfs disk list c | grep failed");
+            a.until("dfs status | grep 'The repair waits for a disk'");
             let steps = recipe("disks", "/dev/NEW").replace("/dev/NEW", "new.img");
             let steps = steps.replace(" /disk1", &format!(" {}/disk1", c.root().display()));
             assert!(steps.contains(add.trim_start_matches("sudo ")), "{add}");

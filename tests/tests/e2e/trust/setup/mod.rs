@@ -7,3 +7,5 @@ mod moved;
 mod search;
 mod secrets;
 mod tutorial;
+mod volumes;
+mod witness;

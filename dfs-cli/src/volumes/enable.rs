@@ -1,0 +1,135 @@
+//! `dfs volumes enable` and `disable`: prepare the directory, and register the plugin with both engines.
+
+use super::{
+    protocol::SOCKET,
+    store::{Store, is_admin},
+};
+use crate::{
+    args,
+    failure::{Failure, machine},
+    launch::{Daemon, has_units},
+    obstacle::Obstacle,
+    setup::{may_install, own_name},
+    text::{print, printable},
+};
+use dfs_host::{paths, report::shell_word, settings::SettingsFile};
+use std::{
+    fs::{self, DirBuilder},
+    io::{self, ErrorKind, Write},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{DirBuilderExt, MetadataExt},
+    },
+    path::{Path, PathBuf},
+};
+
+const PODMAN_SETTINGS: &str = "/etc/containers/containers.conf.d/dfs.conf";
+
+fn settings() -> Result<SettingsFile, Failure> {
+    Ok(SettingsFile::open(&paths::settings().join("volumes.toml"))?)
+}
+
+/// The directory of all volumes on this machine.
+pub(super) fn directory() -> Result<PathBuf, Failure> {
+    let named = settings()?.get("directory").map(PathBuf::from);
+    Ok(named.unwrap_or_else(|| paths::mount_point().join("volumes")))
+}
+
+/// The units, or none without systemd.
+fn units() -> Result<Option<[Daemon; 2]>, Failure> {
+    if !may_install() {
+        return Err(Obstacle::NeedsRoot.into());
+    }
+    let unit = |kind| Daemon::Unit(format!("dfs-volumes.{kind}"));
+    Ok((paths::root().is_none() && has_units()).then(|| ["socket", "service"].map(unit)))
+}
+
+/// Creates the directory, closed to the machine's users, and returns whether root may own files there.
+fn prepare(store: &Store) -> io::Result<bool> {
+    let mut builder = DirBuilder::new();
+    let made = builder.recursive(true).mode(0o700).create(&store.directory);
+    match made.and_then(|()| tempfile::tempfile_in(&store.directory)) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
+        probe => Ok(probe?.metadata()?.uid() == nix::unistd::geteuid().as_raw()),
+    }
+}
+
+/// Resolves the links of a path whose end may be missing.
+fn resolved(path: &Path) -> io::Result<PathBuf> {
+    match (path.canonicalize(), path.parent().zip(path.file_name())) {
+        (Err(error), Some((parent, name))) if error.kind() == ErrorKind::NotFound => {
+            Ok(resolved(parent)?.join(name))
+        }
+        (found, _) => found,
+    }
+}
+
+pub(super) async fn enable(args: &args::VolumesEnable, out: &mut dyn Write) -> Result<(), Failure> {
+    let (units, mut settings) = (units()?, settings()?);
+    let named = args.directory.clone().map_or_else(directory, Ok)?;
+    let shown = printable(named.as_os_str().as_bytes());
+    let directory = std::path::absolute(named).and_then(|path| resolved(&path));
+    let store = Store {
+        directory: directory.map_err(machine(format!("reach {shown}")))?,
+        machine: own_name(),
+    };
+    if !store.top().is_ok_and(|top| top.parent().is_some()) {
+        return Err(Failure::Declined(format!(
+            "{shown} is not below a dfs mount: join this machine with `dfs join`, or name another directory"
+        )));
+    }
+    if !prepare(&store).map_err(machine(format!("write to {shown}")))? {
+        return Err(Failure::Declined(format!(
+            "root cannot own files in {shown}; on a master's machine, run: sudo dfs identity set {} --squash-root=no",
+            shell_word(&store.machine)
+        )));
+    }
+    settings.set("directory", store.directory.display().to_string());
+    settings.save().map_err(machine("save the settings"))?;
+    tell_podman().map_err(machine(format!("write {PODMAN_SETTINGS}")))?;
+    match units {
+        Some([socket, service]) => {
+            socket.start().await?;
+            service.start().await?;
+            service.restart().await?;
+        }
+        None => print(
+            out,
+            "Without systemd, run `dfs volumes serve` and `dfs volumes revive` as services.",
+        )?,
+    }
+    print(
+        out,
+        format!("Docker and Podman have the volume driver dfs. Its volumes are in {shown}."),
+    )?;
+    match is_admin() {
+        true => Ok(()),
+        false => print(
+            out,
+            "The options size and copies also need the line of `sudo dfs invite admin` on this machine.",
+        ),
+    }
+}
+
+fn tell_podman() -> io::Result<()> {
+    let file = paths::rooted(PODMAN_SETTINGS);
+    fs::create_dir_all(file.parent().expect("the file is in a folder"))?;
+    // Podman's default of 5 s is shorter than the lease of a dead machine.
+    let timeout = "[engine]\nvolume_plugin_timeout = 120";
+    let plugin = format!("[engine.volume_plugins]\ndfs = \"{SOCKET}\"");
+    fs::write(file, format!("# Written by dfs.\n{timeout}\n{plugin}\n"))
+}
+
+pub(super) async fn disable(out: &mut dyn Write) -> Result<(), Failure> {
+    for unit in units()?.iter().flatten() {
+        unit.stop().await?;
+    }
+    let file = paths::rooted(PODMAN_SETTINGS);
+    if file.exists() {
+        fs::remove_file(file).map_err(machine(format!("remove {PODMAN_SETTINGS}")))?;
+    }
+    print(
+        out,
+        "The volume driver is off. The volumes stay, and running containers continue.",
+    )
+}

@@ -1,0 +1,146 @@
+//! Speaks Docker's protocol for volume plugins, which Podman uses too: JSON over HTTP on a Unix socket.
+
+use super::{
+    error::Error,
+    options::{Options, is_name},
+    plugin::Plugin,
+    store::Store,
+};
+use crate::{
+    failure::{Failure, machine},
+    setup::own_name,
+};
+use dfs_host::{notify, paths, task};
+use http_body_util::{BodyExt, Limited};
+use hyper::{
+    Request, Response, StatusCode, body::Incoming, header::CONTENT_TYPE, server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::rt::TokioIo;
+use nix::sys::stat::{Mode, umask};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::{fd::AsFd, unix::net},
+    path::PathBuf,
+    sync::Arc,
+};
+use tokio::net::UnixListener;
+
+/// Docker finds the driver `dfs` by this name.
+pub(super) const SOCKET: &str = "/run/docker/plugins/dfs.sock";
+
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// The arguments of all calls.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Arguments {
+    name: String,
+    #[serde(rename = "ID")]
+    id: String,
+    opts: Option<BTreeMap<String, String>>,
+}
+
+/// systemd passes its socket as the standard input, so the socket outlasts this process.
+fn listener() -> io::Result<UnixListener> {
+    let mut listener = net::UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+    if !listener
+        .local_addr()
+        .is_ok_and(|own| own.as_pathname().is_some())
+    {
+        let path = paths::rooted(SOCKET);
+        fs::create_dir_all(path.parent().expect("the socket is in a folder"))?;
+        // The bind reports a file that stays.
+        let _ = fs::remove_file(&path);
+        listener = net::UnixListener::bind(path)?;
+    }
+    listener.set_nonblocking(true)?;
+    UnixListener::from_std(listener)
+}
+
+/// Serves the volumes below `directory`, until a signal ends the process.
+pub(super) async fn serve(directory: PathBuf) -> Result<(), Failure> {
+    umask(Mode::from_bits_truncate(0o022));
+    let listener = listener().map_err(machine(format!("listen on {SOCKET}")))?;
+    let plugin = Plugin::new(Store {
+        directory,
+        machine: own_name(),
+    });
+    task::spawn(plugin.clone().follow());
+    notify::ready();
+    loop {
+        let (stream, _) = listener
+            .accept()
+            .await
+            .map_err(machine("accept an engine"))?;
+        let plugin = plugin.clone();
+        let service = service_fn(move |request| respond(plugin.clone(), request));
+        let mut builder = http1::Builder::new();
+        task::spawn(
+            builder
+                .header_read_timeout(None)
+                .serve_connection(TokioIo::new(stream), service),
+        );
+    }
+}
+
+async fn respond(
+    plugin: Arc<Plugin>,
+    request: Request<Incoming>,
+) -> hyper::http::Result<Response<String>> {
+    let call = request.uri().path().to_owned();
+    let answered = async { answer(&plugin, &call, arguments(request.into_body()).await?).await };
+    let (status, reply) = match answered.await {
+        Ok(reply) => (StatusCode::OK, reply),
+        Err(error) => (
+            StatusCode::INTERNAL_SERVER_ERROR,
+            json!({ "Err": error.to_string() }),
+        ),
+    };
+    Response::builder()
+        .status(status)
+        .header(CONTENT_TYPE, "application/vnd.docker.plugins.v1.2+json")
+        .body(reply.to_string())
+}
+
+async fn arguments(body: Incoming) -> Result<Arguments, Error> {
+    let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+    let body = body
+        .map_err(|why| Error::Request(why.to_string()))?
+        .to_bytes();
+    match body.trim_ascii() {
+        b"" | b"null" => Ok(Arguments::default()),
+        text => serde_json::from_slice(text).map_err(|why| Error::Request(why.to_string())),
+    }
+}
+
+async fn answer(plugin: &Arc<Plugin>, call: &str, arguments: Arguments) -> Result<Value, Error> {
+    let Arguments { name, id, opts } = arguments;
+    let volume =
+        |name: &str| json!({ "Name": name, "Mountpoint": plugin.path(name).to_string_lossy() });
+    let (named, done) = (volume(&name), |()| json!({}));
+    match call.strip_prefix("/VolumeDriver.").unwrap_or(call) {
+        "/Plugin.Activate" => Ok(json!({ "Implements": ["VolumeDriver"] })),
+        "Capabilities" => Ok(json!({ "Capabilities": { "Scope": "global" } })),
+        "List" => {
+            let all = Value::from_iter(plugin.list().await.iter().map(|name| volume(name)));
+            Ok(json!({ "Volumes": all }))
+        }
+        "Get" if plugin.has(&name).await => Ok(json!({ "Volume": named })),
+        // Podman creates a volume only after these words.
+        "Get" => Err(Error::Missing(name)),
+        _ if !is_name(&name) => Err(Error::Name(name)),
+        "Create" => plugin
+            .create(name, Options::of(&opts.unwrap_or_default())?)
+            .await
+            .map(done),
+        "Remove" => plugin.remove(name).await.map(done),
+        "Path" => Ok(named),
+        "Mount" => plugin.mount(name, &id).await.map(|()| named),
+        "Unmount" => plugin.unmount(&name, &id).await.map(done),
+        other => Err(Error::Request(format!("{other:?}"))),
+    }
+}

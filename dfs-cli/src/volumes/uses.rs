@@ -1,0 +1,72 @@
+//! Records which volumes the containers of this machine use. Nothing here waits for the cluster.
+//!
+//! The records lie in /run, so they outlast the plugin, but not a power cut.
+
+use dfs_host::{
+    paths,
+    procfs::mounts::{self, FSTYPE},
+};
+use dfs_proto::checksum::Crc32c;
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+fn folder(name: &str) -> PathBuf {
+    paths::run().join("volumes").join(name)
+}
+
+fn record(name: &str, id: &str) -> PathBuf {
+    folder(name).join(format!("{:08x}", Crc32c::of(id.as_bytes()).0))
+}
+
+/// A use that ends when it is dropped, unless it is confirmed.
+#[must_use]
+pub(super) struct Pending(Option<PathBuf>);
+
+impl Pending {
+    /// Records the use that the engine calls `id`.
+    pub(super) fn begin(name: &str, id: &str) -> io::Result<Pending> {
+        let record = record(name, id);
+        let is_new = !record.exists();
+        fs::create_dir_all(folder(name))?;
+        fs::write(&record, "")?;
+        Ok(Pending(is_new.then_some(record)))
+    }
+
+    pub(super) fn confirm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        // A record that stays only delays the removal of its volume.
+        let _ = self.0.as_ref().map(fs::remove_file);
+    }
+}
+
+/// Ends a use. An engine may end one twice.
+pub(super) fn end(name: &str, id: &str) -> io::Result<()> {
+    match fs::remove_file(record(name, id)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Whether an engine has asked for the volume, and not returned it.
+pub(super) fn is_recorded(name: &str) -> bool {
+    fs::read_dir(folder(name)).is_ok_and(|mut records| records.next().is_some())
+}
+
+/// Whether any process has a bind of this path in dfs. `docker cp` ends the use of a running container.
+pub(super) fn is_bound(path: &Path) -> bool {
+    let mut seen = BTreeSet::new();
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes
+        .map(|process| process.path())
+        .filter(|process| fs::read_link(process.join("ns/mnt")).is_ok_and(|own| seen.insert(own)))
+        .flat_map(|process| mounts::parse(&fs::read(process.join("mountinfo")).unwrap_or_default()))
+        .any(|mount| mount.fstype == FSTYPE && mount.top().starts_with(path))
+}
