@@ -10,6 +10,9 @@ use dfs_proto::{
 use dfs_trust::{IdentityId, Principal, Role, Secret, Token};
 use std::time::Duration;
 
+/// The time after a master's start within which current mounts have shown that they can follow a group.
+const WATCH_WAIT: Duration = Duration::from_secs(5);
+
 /// Issues a token and returns its text.
 pub(super) async fn invite(
     leader: &Leader,
@@ -27,6 +30,12 @@ pub(super) async fn invite(
     invite.addresses.extend(further);
     check(&invite).map_err(|why| FsError::Invalid(why.to_owned()))?;
     if invite.roles.contains(&Role::Master) && !leader.host.group.has_several_voters() {
+        // A mount that has just reconnected begins to watch the masters a moment later.
+        while leader.now() < leader.since + WATCH_WAIT
+            && !leader.member.unable_to_follow(trust).is_empty()
+        {
+            tokio::time::sleep(WATCH_WAIT / 100).await;
+        }
         check_growth(leader).map_err(FsError::Invalid)?;
     }
     invite.rights = prepare_rights(leader, invite.rights).await?;
