@@ -2,6 +2,7 @@
 
 use super::{
     protocol::SOCKET,
+    revive::hidden_volumes,
     store::{Store, is_admin},
 };
 use crate::{
@@ -13,6 +14,7 @@ use crate::{
     text::{print, printable},
 };
 use dfs_host::{paths, report::shell_word, settings::SettingsFile};
+use nix::unistd::{geteuid, syncfs};
 use std::{
     fs::{self, DirBuilder},
     io::{self, ErrorKind, Write},
@@ -50,7 +52,7 @@ fn prepare(store: &Store) -> io::Result<bool> {
     let made = builder.recursive(true).mode(0o700).create(&store.directory);
     match made.and_then(|()| tempfile::tempfile_in(&store.directory)) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
-        probe => Ok(probe?.metadata()?.uid() == nix::unistd::geteuid().as_raw()),
+        probe => Ok(probe?.metadata()?.uid() == geteuid().as_raw()),
     }
 }
 
@@ -86,7 +88,7 @@ pub(super) async fn enable(args: &args::VolumesEnable, out: &mut dyn Write) -> R
     }
     settings.set("directory", store.directory.display().to_string());
     settings.save().map_err(machine("save the settings"))?;
-    tell_podman().map_err(machine(format!("write {PODMAN_SETTINGS}")))?;
+    register_with_podman().map_err(machine(format!("write {PODMAN_SETTINGS}")))?;
     match units {
         Some([socket, service]) => {
             socket.start().await?;
@@ -97,6 +99,12 @@ pub(super) async fn enable(args: &args::VolumesEnable, out: &mut dyn Write) -> R
             out,
             "Without systemd, run `dfs volumes serve` and `dfs volumes revive` as services.",
         )?,
+    }
+    // The files and the units' links must outlast a power cut.
+    let synced = fs::File::open(paths::settings()).and_then(|folder| Ok(syncfs(folder)?));
+    synced.map_err(machine("sync the settings"))?;
+    for hidden in hidden_volumes(&store.names().unwrap_or_default()) {
+        eprintln!("dfs: {hidden}");
     }
     print(
         out,
@@ -111,7 +119,7 @@ pub(super) async fn enable(args: &args::VolumesEnable, out: &mut dyn Write) -> R
     }
 }
 
-fn tell_podman() -> io::Result<()> {
+fn register_with_podman() -> io::Result<()> {
     let file = paths::rooted(PODMAN_SETTINGS);
     fs::create_dir_all(file.parent().expect("the file is in a folder"))?;
     // Podman's default of 5 s is shorter than the lease of a dead machine.
@@ -130,6 +138,6 @@ pub(super) async fn disable(out: &mut dyn Write) -> Result<(), Failure> {
     }
     print(
         out,
-        "The volume driver is off. The volumes stay, and running containers continue.",
+        "The volume driver is off. The volumes stay, and running containers continue.\nFrom now on, `-v NAME:DIR` makes an empty local volume here.",
     )
 }

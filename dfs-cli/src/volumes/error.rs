@@ -24,7 +24,7 @@ pub(super) enum Error {
     #[error("there is no option {0:?}: dfs volumes take size, copies, uid, gid and mode")]
     Key(String),
     #[error(
-        "a container on {machine} uses this volume: stop it first. If that machine is gone, delete {}",
+        "a container on {machine} uses this volume: stop it first. If it has none or is gone, delete {}",
         shell_word(.mark)
     )]
     InUse { machine: String, mark: PathBuf },

@@ -46,6 +46,12 @@ fn saved_list() -> PathBuf {
     paths::state().join("volumes/list")
 }
 
+/// The volumes that this machine has last seen.
+pub(super) fn saved_names() -> BTreeSet<String> {
+    let saved = fs::read_to_string(saved_list()).unwrap_or_default();
+    saved.lines().map(str::to_owned).collect()
+}
+
 fn save(names: &BTreeSet<String>) -> io::Result<()> {
     let list = saved_list();
     let home = list.parent().expect("the list is in a folder");
@@ -61,10 +67,9 @@ fn save(names: &BTreeSet<String>) -> io::Result<()> {
 
 impl Plugin {
     pub(super) fn new(store: Store) -> Arc<Plugin> {
-        let saved = fs::read_to_string(saved_list()).unwrap_or_default();
         Arc::new(Plugin {
             store,
-            known: Mutex::new(saved.lines().map(str::to_owned).collect()),
+            known: Mutex::new(saved_names()),
             listing: Mutex::default(),
             asked: Mutex::default(),
         })

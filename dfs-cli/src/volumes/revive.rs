@@ -3,13 +3,16 @@
 //! Neither engine repeats a failed start, and a bind of a mount that has ended stays dead. Holding an
 //! engine back would stop the machine's other containers too.
 
-use super::{enable, error::Error, protocol::SOCKET, store::output};
+use super::{enable, error::Error, plugin::saved_names, protocol::SOCKET, store::output};
 use crate::{
     failure::Failure,
     mounts::{self, Mount},
 };
 use chrono::DateTime;
-use nix::{errno::Errno, sys::statvfs::statvfs};
+use nix::{
+    errno::Errno,
+    sys::statfs::{FUSE_SUPER_MAGIC, statfs},
+};
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -57,12 +60,16 @@ impl Container {
         text(&self.0["HostConfig"]["RestartPolicy"]["Name"])
     }
 
-    fn has_lost(&self, mount: &Value) -> bool {
+    /// Whether it has a mount that has ended, or the bare directory in place of the mount at `point`.
+    fn has_lost(&self, mount: &Value, point: &Path) -> bool {
         let (pid, inside) = (&self.0["State"]["Pid"], text(&mount["Destination"]));
-        matches!(
-            statvfs(&*format!("/proc/{pid}/root/{inside}")),
-            Err(Errno::ENOTCONN)
-        )
+        match statfs(&*format!("/proc/{pid}/root/{inside}")) {
+            Ok(found) => {
+                found.filesystem_type() != FUSE_SUPER_MAGIC
+                    && point == Path::new(text(&mount["Source"]))
+            }
+            Err(errno) => errno == Errno::ENOTCONN,
+        }
     }
 
     /// Whether its last start has failed at this mount. One that has never run is left to its user.
@@ -87,22 +94,22 @@ impl Container {
     /// The command that it needs, if its dfs mounts answer.
     fn remedy(&self, engine: Engine, table: &[Mount]) -> Option<&'static str> {
         let own = self.mounts(table);
-        let any =
-            |test: fn(&Container, &Value) -> bool| own.iter().any(|(mount, _)| test(self, mount));
+        let has_lost = || own.iter().any(|(mount, point)| self.has_lost(mount, point));
+        let has_failed = own.iter().any(|(mount, _)| self.has_failed_at(mount));
         let restarts = !["", "no"].contains(&self.policy());
         let is_task = !self.0["Config"]["Labels"]["com.docker.swarm.task.id"].is_null();
         let verb = match text(&self.0["State"]["Status"]) {
             _ if own.is_empty() => return None,
             // Swarm replaces a task that has stopped.
-            "running" if is_task && any(Container::has_lost) => "stop",
-            "running" if restarts && any(Container::has_lost) => "restart",
+            "running" if is_task && has_lost() => "stop",
+            "running" if restarts && has_lost() => "restart",
             "running" => return None,
-            _ if restarts && any(Container::has_failed_at) => "start",
+            _ if restarts && has_failed => "start",
             _ if engine == Engine::Podman && self.has_missed_boot() => "start",
             _ => return None,
         };
         own.iter()
-            .all(|(_, point)| statvfs(point).is_ok())
+            .all(|(_, point)| statfs(point).is_ok())
             .then_some(verb)
     }
 }
@@ -133,7 +140,7 @@ impl Engine {
         }
         // Docker loads a plugin only on demand, and Swarm gives no task to a machine where it is not loaded.
         if self == Engine::Docker && Path::new(SOCKET).exists() {
-            let _ = self.call(["volume", "ls", "--quiet"]);
+            failures.extend(hidden_volumes(&saved_names()));
         }
         let ids = self.call(["ps", "--all", "--quiet"])?;
         if ids.trim().is_empty() {
@@ -165,11 +172,35 @@ impl Engine {
                 looked.unwrap_or_else(|why| [format!("cannot list the containers: {why}")].into());
             failures
                 .difference(&logged)
-                .for_each(|failure| tracing::info!(engine = ?self, ?failure));
+                .for_each(|failure| tracing::warn!(engine = ?self, ?failure));
             logged = failures;
             sleep(INTERVAL).await;
         }
     }
+}
+
+/// Describes each local volume of Docker that has one of these names.
+pub(super) fn hidden_volumes(names: &BTreeSet<String>) -> Vec<String> {
+    let list = || {
+        Engine::Docker
+            .call(["volume", "ls", "--format={{.Driver}} {{.Name}}"])
+            .ok()
+    };
+    let all = Path::new(Engine::Docker.sign())
+        .exists()
+        .then(list)
+        .flatten()
+        .unwrap_or_default();
+    let local = all.lines().filter_map(|line| line.strip_prefix("local "));
+    let describe = |name| {
+        format!(
+            "Docker's local volume {name} hides the one in dfs: save its files, and run `docker volume rm {name}`"
+        )
+    };
+    local
+        .filter(|name| names.contains(*name))
+        .map(describe)
+        .collect()
 }
 
 /// Runs until a signal ends the process.

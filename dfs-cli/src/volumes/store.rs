@@ -165,7 +165,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes a volume without marks. It stays if the engine has been told of a failure meanwhile.
+    /// Removes a volume without marks. It stays if the request has failed meanwhile.
     pub(super) fn remove(&self, name: &str, abandoned: &CancellationToken) -> Result<(), Error> {
         self.release_unused()?;
         let _lock = self.lock(name)?;
@@ -173,7 +173,9 @@ impl Store {
             return Ok(());
         }
         // Without an administrator, `dfs undo` relies on the snapshot that `rm` causes.
-        let _ = output(dfs(&self.directory).args(["snapshot", "create"]));
+        if is_admin() {
+            let _ = output(dfs(&self.directory).args(["snapshot", "create"]));
+        }
         if let Some((_, machine)) = self.marks()?.into_iter().find(|(used, _)| used == name) {
             let mark = self.mark(name, &machine);
             return Err(Error::InUse { machine, mark });

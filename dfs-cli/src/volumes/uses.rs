@@ -11,7 +11,12 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
+    time::Duration,
 };
+
+/// A record covers a container until its bind shows the use. It must expire, because an engine that
+/// crashes returns nothing. Docker allows a plugin's call as long.
+const START_TIME: Duration = Duration::from_secs(120);
 
 fn folder(name: &str) -> PathBuf {
     paths::run().join("volumes").join(name)
@@ -55,9 +60,11 @@ pub(super) fn end(name: &str, id: &str) -> io::Result<()> {
     }
 }
 
-/// Whether an engine has asked for the volume, and not returned it.
+/// Whether an engine has lately asked for the volume, and not returned it.
 pub(super) fn is_recorded(name: &str) -> bool {
-    fs::read_dir(folder(name)).is_ok_and(|mut records| records.next().is_some())
+    let age = |record: fs::DirEntry| record.metadata().ok()?.modified().ok()?.elapsed().ok();
+    let mut records = fs::read_dir(folder(name)).into_iter().flatten().flatten();
+    records.any(|record| age(record).is_none_or(|age| age < START_TIME))
 }
 
 /// Whether any process has a bind of this path in dfs. `docker cp` ends the use of a running container.

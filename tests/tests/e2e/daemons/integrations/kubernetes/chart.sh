@@ -61,10 +61,9 @@ says 'cannot change' upgrade --set below=/other
 says 'cannot change' upgrade --set servers.folder=/other
 says 'has its own servers' upgrade --set token=some
 says 20% driver get deployment dfs-server -o yaml
-driver patch configmap dfs-servers -p '{"data": {"placing": "copies"}}'
-says 'would lose copies' upgrade
-upgrade --set 'servers.drop={copies}'
-upgrade --set servers.minion.flight=much
+upgrade --set servers.minion.flight=much,servers.minion.rack=one
+says 'would lose rack' upgrade --reset-values --set image="$IMAGE"
+upgrade --reset-values --set image="$IMAGE,servers.drop={rack}" --dry-run=server
 await says 'the minion has ended' driver get events
 [ "$(driver get deployment dfs-server -o 'jsonpath={.status.readyReplicas}')" = 2 ]
 helm rollback dfs -n dfs-system

@@ -21,6 +21,12 @@ done
 [ "$(starts)" = "$before" ]
 on beta 'systemctl kill -s KILL dfs-mount@mnt-dfs'
 all_write
+on beta 'systemctl stop dfs-mount@mnt-dfs
+    docker run -d --restart always --stop-timeout 1 --name whole -v /mnt/dfs:/data $IMAGE sleep 9999
+    systemctl start dfs-mount@mnt-dfs'
+await on beta 'docker exec whole cat /data/bound/log'
+all_write
+on beta 'docker rm -f whole; sync'
 
 unplug alpha beta gamma
 boot beta

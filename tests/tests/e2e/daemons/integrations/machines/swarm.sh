@@ -26,7 +26,7 @@ next=$(on $to 'docker logs $(docker ps -q) | sed -n 1p')
 on gamma 'docker service rm shop_app'
 await on $to 'test -z "$(docker ps -q)"'
 [ "$(on $to 'sqlite3 /mnt/dfs/volumes/shop_data/app.db "pragma integrity_check; select count(*) = max(rowid) from visits" | xargs')" = 'ok 1' ]
-says "a container on $from uses this volume" on $to 'docker volume rm shop_data'
+await says "a container on $from uses this volume" on $to 'docker volume rm shop_data'
 boot "$from"
 healthy
 await on $to 'docker volume rm shop_data'

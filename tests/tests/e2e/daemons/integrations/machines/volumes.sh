@@ -33,3 +33,15 @@ says 'such as 10GiB' on alpha 'docker volume create -d dfs -o size=big wrong'
 says 'cannot name a volume' on alpha 'docker volume create -d dfs ../wrong'
 [ -z "$(on alpha 'find /mnt/dfs -name "*wrong*"')" ]
 says 'not below a dfs mount' on gamma 'dfs volumes enable'
+
+# A record of an engine that has crashed expires.
+on beta 'printf "POST /VolumeDriver.Mount HTTP/1.0\\r\\nContent-Length: 16\\r\\n\\r\\n{\\"Name\\":\\"both1\\"}" | socat -t 20 - unix-connect:/run/docker/plugins/dfs.sock,shut-none'
+says 'a container on beta' on alpha 'docker volume rm both1'
+on beta 'touch -d "3 minutes ago" /run/dfs/volumes/both1/*'
+await on alpha 'docker volume rm both1'
+
+on beta 'dfs volumes disable; docker volume create -d local late; mkdir /mnt/dfs/volumes/late'
+says 'local volume late hides' on beta 'dfs volumes enable'
+unplug beta
+boot beta
+on beta 'podman volume inspect shop_data'
