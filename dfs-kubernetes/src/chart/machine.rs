@@ -98,7 +98,7 @@ async fn supervise(daemons: &mut [(&str, Child)]) -> Result<(), Error> {
         let (status, which, _) =
             select_all(daemons.iter().map(|(_, child)| child.ended.clone())).await;
         let (name, child) = &mut daemons[which];
-        probe::waits(format!(
+        probe::fails(format!(
             "the {name} has ended ({status}); see this pod's log"
         ));
         sleep(INTERVAL * 2).await;
