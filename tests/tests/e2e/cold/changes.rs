@@ -79,7 +79,9 @@ mod waiting {
     fn a_policy_codes_a_directory_strengthens_it_and_reverses_it() {
         let mut cluster = cluster(6);
         write(&mut cluster);
-        assert!(dfs(&cluster, "status --details").contains("cold      none; dfs fills"));
+        assert!(
+            dfs(&cluster, "status --details").contains("cold      none; erasure coding starts at")
+        );
         for (arguments, why) in [
             ("policy set /file --cold now", "not a directory"),
             ("cold rack-losses 1", "1 of 1 racks"),

@@ -36,7 +36,7 @@ await() {
     local end=$((SECONDS + 120))
     until "$@" > /dev/null 2>&1; do ((SECONDS < end)) || { "$@"; return; }; sleep 0.3; done
 }
-healthy() { await on "${1:-alpha}" 'dfs status --check && dfs master list | grep "3 of 3"'; }
+healthy() { await on alpha 'dfs status --check && dfs master list | grep "3 of 3"'; }
 
 boot() { # NAME...
     local name

@@ -35,7 +35,8 @@ says 'cannot name a volume' on alpha 'docker volume create -d dfs ../wrong'
 says 'not below a dfs mount' on gamma 'dfs volumes enable'
 
 # A record of an engine that has crashed expires.
-on beta 'printf "POST /VolumeDriver.Mount HTTP/1.0\\r\\nContent-Length: 16\\r\\n\\r\\n{\\"Name\\":\\"both1\\"}" | socat -t 20 - unix-connect:/run/docker/plugins/dfs.sock,shut-none'
+printf 'POST /VolumeDriver.Mount HTTP/1.0\r\nContent-Length: 16\r\n\r\n{"Name":"both1"}' \
+    | on beta 'socat -t 60 - unix-connect:/run/docker/plugins/dfs.sock,shut-none' | grep Mountpoint
 says 'a container on beta' on alpha 'docker volume rm both1'
 on beta 'touch -d "3 minutes ago" /run/dfs/volumes/both1/*'
 await on alpha 'docker volume rm both1'
