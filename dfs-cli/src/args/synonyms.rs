@@ -42,7 +42,7 @@ const SYNONYMS: &[(&str, &str, &str)] = &[
     ("", "minions osd chunkserver chunkservers", "`dfs minion` lists the daemons that store blocks"),
     ("", "disks device devices brick bricks", "`dfs disk` lists the disks, and `dfs disk add` adds one"),
     ("", "masters mon mds quorum", "`dfs master` lists the masters"),
-    ("", "volume volumes pool fs", "a cluster has one file system; `dfs quota set` and `dfs policy set` apply to its directories"),
+    ("", "volume pool fs", "a cluster has one file system; `dfs quota set` and `dfs policy set` apply to its directories, and `dfs volumes enable` offers them to containers"),
     ("", "auth user users identities", "`dfs identity` lists the admitted identities"),
     ("", "send export", "`dfs offsite` backs up the files, and `dfs backup` the metadata"),
     ("", "benchmark", "`dfs bench` measures a directory"),

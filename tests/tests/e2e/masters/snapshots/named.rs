@@ -18,9 +18,9 @@ mod waiting_as_root {
               for n in 1 2 3; do seq $n 90000 1<> mnt/dfs/db/f; cp mnt/dfs/db/f ../f$n; dfs snapshot create v$n; done; rm mnt/dfs/db/f");
         for (name, words) in [
             ("v1", "already"),
-            ("2h", "no time"),
-            ("a/b", "file name"),
-            ("2026-01-02T03.04.05Z", "no time"),
+            ("2h", "reads as a time"),
+            ("a/b", "takes no path"),
+            ("2026-01-02T03.04.05Z", "reads as a time"),
         ] {
             a.fails(&format!("dfs snapshot create {name}"), words);
         }
