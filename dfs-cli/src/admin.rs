@@ -1,13 +1,14 @@
 //! Client of the master's admin service: connects with a deadline, sends requests, resolves paths.
 
+mod facts;
 pub(crate) mod leader;
-pub(crate) mod outage;
 mod paths;
 pub(crate) mod patience;
+pub(crate) mod retry;
 
 use crate::{
     args,
-    failure::{Failure, NO_REPLY},
+    failure::{Cause, Failure, NO_REPLY},
     keyring::{catch_up, keyring, keyring_for, recertified, renewer},
     mounts::relay::{self, Root, relay},
     place::{self, Masters, Place},
@@ -18,10 +19,10 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, MinionId},
     service::{AdminClient, Condition, Fleet, GroupStatus, Hindrances, LastCopies, MachineStatus},
-    service::{Occupancy, Status, User},
     service::{POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
-    wire::{Address, Client, GROUP_REVISION, Keyring, OCCUPANCY_REVISION, Revised, within},
-    wire::{MACHINES_REVISION, SIZE_REVISION, TRASH_REVISION, UPKEEP_REVISION},
+    service::{Status, User},
+    wire::{Address, Client, GROUP_REVISION, Keyring, Revised, within},
+    wire::{MACHINES_REVISION, SIZE_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
 use nix::{
@@ -95,12 +96,18 @@ impl Admin {
         named: &args::Master,
         questions: impl AsyncFn(&Admin) -> Result<T, Failure>,
     ) -> Result<(Admin, T), Failure> {
-        let mut admin = Admin::of(named).await?;
-        let mut answers = questions(&admin).await;
-        if matches!(answers, Err(Failure::Unreachable { .. })) && Instant::now() < admin.first {
-            admin = Admin::of(named).await?;
-            answers = questions(&admin).await;
-        }
+        let mut asked = None;
+        let attempt = async |_| {
+            asked = None;
+            questions(asked.insert(Admin::of(named).await?)).await
+        };
+        let mut answers = retry::Retry::FAILOVERS
+            .within(named.timeout)
+            .run(attempt)
+            .await;
+        let Some(admin) = asked else {
+            return Err(answers.err().expect("only a failed dial leaves no link"));
+        };
         // A link that drops large packets opens, but carries no answer. A nearer master may know that.
         if let (Err(Failure::Unreachable { why, .. }), [nearest, ..], None) =
             (&mut answers, &admin.masters.addresses[..], &admin.relayed)
@@ -321,20 +328,6 @@ impl Admin {
         Ok(if_offered(self.call("status", asked).await)?.is_some())
     }
 
-    /// The progress of the running off-site backup, if the leader and any relay know it.
-    pub(crate) async fn offsite_progress(
-        &self,
-    ) -> Result<Option<dfs_proto::service::OffsiteProgress>, Failure> {
-        let call = async |link: AdminClient| link.offsite_progress(within(PAGE_TIMEOUT)).await;
-        Ok(self.try_since(TRASH_REVISION, call).await?.flatten())
-    }
-
-    /// The size of the files and the full quotas, if the leader and any relay offer them.
-    pub(crate) async fn occupancy(&self) -> Result<Option<Occupancy>, Failure> {
-        let call = async |link: AdminClient| link.occupancy(within(3 * PAGE_TIMEOUT)).await;
-        self.try_since(OCCUPANCY_REVISION, call).await
-    }
-
     /// Rejects the calls about the past for an earlier master or relay.
     pub(crate) async fn require_past(&self) -> Result<(), Failure> {
         let why = "a master or this mount runs an earlier release; upgrade all masters first, then run `dfs reload`";
@@ -545,7 +538,11 @@ impl Admin {
             (None, _) | (_, Err(RpcError::DeadlineExceeded)) => {}
             (Some(_), Ok(Err(FsError::Unavailable(why)))) => {
                 let (why, asked) = (format!("{why}{NO_REPLY}"), self.masters.because.clone());
-                return Err(Failure::Unreachable { why, asked });
+                return Err(Failure::Unreachable {
+                    why,
+                    asked,
+                    cause: Cause::Failover,
+                });
             }
             // The relay has rejected the request or the user.
             (Some(why), Err(_)) => return Err(Failure::Untrusted(why.clone())),
@@ -558,6 +555,10 @@ impl Admin {
                 source,
             }),
             Err(error) => Err(Failure::Unreachable {
+                cause: match error {
+                    RpcError::DeadlineExceeded => Cause::Silence,
+                    _ => Cause::Failover,
+                },
                 why: match error {
                     RpcError::DeadlineExceeded => {
                         format!("{} did not answer in time", self.address)

@@ -28,6 +28,15 @@ fn unreachable(why: &str, asked: &str) -> String {
     }
 }
 
+/// The reason for a failure that a later attempt may overcome.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Cause {
+    /// The leader has closed the link, or no longer leads.
+    Failover,
+    /// No leader or mount has answered in time.
+    Silence,
+}
+
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -38,6 +47,8 @@ pub(crate) enum Failure {
         why: String,
         /// Why this address was chosen.
         asked: String,
+        /// Whether an open link has failed, or none was found.
+        cause: Cause,
     },
     /// These masters fell silent during a copy or removal.
     #[error(
@@ -270,14 +281,16 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// Whether a change of the leader may have interrupted a request.
-    pub(crate) fn is_failover(&self) -> bool {
+    /// The cause, if another attempt may succeed.
+    pub(crate) fn cause(&self) -> Option<Cause> {
         match self {
-            Failure::Unreachable { why, .. } => why.ends_with(NO_REPLY),
-            Failure::Refused { source, .. } => {
-                matches!(source, FsError::NotLeader { .. } | FsError::Unavailable(_))
-            }
-            _ => false,
+            Failure::Unreachable { cause, .. } => Some(*cause),
+            Failure::Refused {
+                source: FsError::NotLeader { .. } | FsError::Unavailable(_),
+                ..
+            } => Some(Cause::Failover),
+            Failure::SilentMount(_) => Some(Cause::Silence),
+            _ => None,
         }
     }
 

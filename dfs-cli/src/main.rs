@@ -6,6 +6,7 @@ mod backup;
 mod bench;
 mod check;
 mod complete;
+mod console;
 mod deadline;
 mod failure;
 mod files;
@@ -33,25 +34,19 @@ mod up;
 mod volumes;
 mod why;
 
+use admin::retry::Retry;
 use args::{Command, Line};
 use dfs_host::{limits, logs, version};
 use failure::{Failure, machine};
 use std::{
     io::{BufWriter, Write},
     process::ExitCode,
-    time::Duration,
 };
-use tokio::time::Instant;
 
 /// The allocator of the daemons, which releases memory a few seconds after a burst.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-/// Successive runs of a repeatable command that fail alike. Another failure shows a new leader.
-const ATTEMPTS_MAX: u32 = 3;
-/// The time after which a series of failovers ends a repeatable command, as it ends a client's call.
-const FAILOVERS_FOR: Duration = Duration::from_secs(75);
 
 fn main() -> ExitCode {
     version::set(version::describe!());
@@ -82,22 +77,13 @@ fn run(line: &Line) -> Result<(), Failure> {
         if !is_repeatable(&line.command) {
             return dispatch(line, false, &mut out).await;
         }
-        let (mut until, mut last, mut alike) = (Instant::now(), None, 0);
-        loop {
-            let (mut text, began) = (Vec::new(), Instant::now());
-            let done = dispatch(line, last.is_some(), &mut text).await;
-            // The work of a long job does not count as a series of failovers.
-            if last.is_none() || began.elapsed() > FAILOVERS_FOR {
-                until = Instant::now() + FAILOVERS_FOR;
-            }
-            let failover = done.as_ref().err().filter(|failure| failure.is_failover());
-            let failover = failover.map(Failure::to_string);
-            alike = if failover == last { alike + 1 } else { 1 };
-            last = failover;
-            if last.is_none() || alike == ATTEMPTS_MAX || Instant::now() >= until {
-                return done.and(out.write_all(&text).map_err(machine("print")));
-            }
-        }
+        let mut text = Vec::new();
+        let attempt = async |is_repeat| {
+            text.clear();
+            dispatch(line, is_repeat, &mut text).await
+        };
+        let done = Retry::FAILOVERS.run(attempt).await;
+        done.and(out.write_all(&text).map_err(machine("print")))
     });
     // An abandoned DNS lookup must not delay the exit.
     runtime.shutdown_background();
@@ -137,6 +123,7 @@ async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(
         Command::Authority(args) => trust::authority::run(args, out).await,
         Command::Status(args) => status::run(args, out).await,
         Command::Top(args) => top::run(args, out).await,
+        Command::Console(args) => console::run(args, identity, out).await,
         Command::Ls(args) => files::ls::run(args, out).await,
         Command::Put(args) => transfer::put(args).await,
         Command::Get(args) => transfer::get(args).await,

@@ -153,7 +153,7 @@ pub(crate) fn place(named: &args::Master, path: &Path) -> Result<Place, Failure>
 }
 
 /// Whether a path may mean a file of this machine: it is relative, or its first name exists here.
-fn is_local(path: &Path) -> bool {
+pub(crate) fn is_local(path: &Path) -> bool {
     let first: PathBuf = path.components().take(2).collect();
     path.is_relative() || first.parent().is_some() && first.symlink_metadata().is_ok()
 }

@@ -178,6 +178,10 @@ async fn serve(
     }
     let accepting = services.listen(listeners, postponed);
     lock.iter().for_each(FolderLock::hold_space);
+    if lock.is_some() {
+        let sampler = monitor::sample(Arc::clone(&services));
+        accepting.spawn(shutdown.clone().run_until_cancelled_owned(sampler));
+    }
     if let Some(http) = http {
         accepting.spawn(
             shutdown

@@ -28,10 +28,12 @@ const REMOVED: &str = "removed";
 pub const KEPT: &str = "kept";
 /// This file records that the master has notified `no_leader`, and not yet the end.
 pub const LEADERLESS: &str = "leaderless";
-/// This file has the page's samples of the used space.
+/// This file has the hourly samples of the used space, up to version 0.5.0.
 pub const USED_SPACE: &str = "used-space";
-/// The temporary name of [`USED_SPACE`].
-pub const USED_SPACE_NEW: &str = "used-space.new";
+/// This file has the charts of the console.
+pub const CHARTS: &str = "charts";
+/// The temporary name of [`CHARTS`].
+pub const CHARTS_NEW: &str = "charts.new";
 /// This folder has the stores that the master gave up for those of its group.
 const FORMER: &str = "former";
 /// The format version of log and tables together, of a master that was always alone.
@@ -45,7 +47,7 @@ const INDEX_FORMAT: u32 = 4;
 /// The member id of a file system's first master.
 pub const FOUNDER: u32 = 1;
 /// Files that an uninitialised folder may contain, besides drafts.
-const OTHERS: [&str; 8] = [
+const OTHERS: [&str; 9] = [
     disk::PROBE,
     Remembered::FILE,
     "lock",
@@ -53,6 +55,7 @@ const OTHERS: [&str; 8] = [
     "http",
     "socket",
     USED_SPACE,
+    CHARTS,
     LEADERLESS,
 ];
 
@@ -263,7 +266,7 @@ pub fn save_group(disk: &dyn Disk, group: &Remembered) -> io::Result<()> {
 }
 
 /// The entries of a member's folder. The marker comes last, as it must in a removal.
-pub const MEMBER_ENTRIES: [&str; 11] = [
+pub const MEMBER_ENTRIES: [&str; 12] = [
     KEPT,
     "log",
     "tables",
@@ -272,6 +275,7 @@ pub const MEMBER_ENTRIES: [&str; 11] = [
     Remembered::FILE,
     DISCARDED,
     USED_SPACE,
+    CHARTS,
     FORGETFUL,
     REMOVED,
     MARKER,

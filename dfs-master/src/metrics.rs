@@ -65,6 +65,8 @@ dfs_host::operations! {
 /// Counters since the master's start.
 #[derive(Debug, Default)]
 pub struct Metrics {
+    /// The charts of the console, which also cover earlier starts.
+    pub charts: parking_lot::Mutex<crate::charts::Charts>,
     /// Syncs of the log.
     pub log_syncs: Histogram,
     /// Entries appended to the log.

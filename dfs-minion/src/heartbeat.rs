@@ -21,11 +21,11 @@ use dfs_proto::{
     activity::{ActivityReport, Reporter},
     error::FsError,
     id::{BlockId, DiskId},
-    minion::{Heartbeat, HeartbeatAnswer, Observation, REPORT_PAGE_MAX, Registered, Registration},
+    minion::{Heartbeat, HeartbeatAnswer, REPORT_PAGE_MAX, Registered, Registration},
     service::ControlClient,
     wire::{
-        Address, DISKS_REVISION, DialError, Masters, Pool, Revised, Target, UPKEEP_REVISION,
-        trim_buffers, within,
+        Address, DISKS_REVISION, DialError, FACTS_REVISION, Masters, Pool, Revised, Target,
+        UPKEEP_REVISION, trim_buffers, within,
     },
 };
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
@@ -267,10 +267,8 @@ impl HeartbeatLoop {
             if revision >= UPKEEP_REVISION && !is_described {
                 is_described = self.describe(master, &client, &registered).await?;
             }
-            if revision >= DISKS_REVISION {
-                self.observe(master, &client, observer.due(&self.store, &registered))
-                    .await?;
-            }
+            self.observe(master, (&client, revision), &registered, &mut observer)
+                .await?;
             if self.exchange(master, &client, &registered).await? {
                 // `dfs revoke` waits for the confirmation.
                 ticks.reset_immediately();
@@ -293,15 +291,27 @@ impl HeartbeatLoop {
         Ok(())
     }
 
+    /// Sends the news about the disks that the master's revision takes.
     async fn observe(
         &self,
         master: &Chosen,
-        client: &ControlClient,
-        news: Option<Observation>,
+        (client, revision): (&ControlClient, u8),
+        registered: &Registered,
+        observer: &mut state::Observer,
     ) -> Result<(), Ended> {
-        let Some(news) = news else { return Ok(()) };
-        let answer = client.observe(within(TIMEOUT), news);
-        self.answered(master, master.target.call(answer).await)
+        if revision >= DISKS_REVISION
+            && let Some(news) = observer.due(&self.store, registered)
+        {
+            let answer = client.observe(within(TIMEOUT), news);
+            self.answered(master, master.target.call(answer).await)?;
+        }
+        if revision >= FACTS_REVISION
+            && let Some(scrubs) = observer.scrubs(&self.store)
+        {
+            let answer = client.scrubbed(within(TIMEOUT), registered.minion, scrubs);
+            self.answered(master, master.target.call(answer).await)?;
+        }
+        Ok(())
     }
 
     /// Sends a heartbeat, and follows its answer. Returns whether that had new revocations.

@@ -20,8 +20,15 @@ const BELOW: &[(&str, &[&str])] = &[
     ("dfs-meta", &["dfs-trust", "dfs-proto"]),
     (
         "dfs-master",
-        &["dfs-trust", "dfs-proto", "dfs-host", "dfs-meta"],
+        &[
+            "dfs-trust",
+            "dfs-proto",
+            "dfs-host",
+            "dfs-meta",
+            "dfs-console",
+        ],
     ),
+    ("dfs-console", &["dfs-proto", "dfs-host"]),
     (
         "dfs-kubernetes",
         &["dfs-trust", "dfs-proto", "dfs-host", "dfs-client"],
@@ -38,6 +45,7 @@ const BELOW: &[(&str, &[&str])] = &[
             "dfs-proto",
             "dfs-host",
             "dfs-client",
+            "dfs-console",
             "dfs-master",
             "dfs-minion",
             "dfs-fuse",
@@ -52,6 +60,16 @@ type Layers = &'static [(u32, &'static [&'static str])];
 /// the longest match wins. Every new module needs an entry.
 const LAYERS: &[(&str, Layers)] = &[
     ("dfs-commit", &[(0, &["lib"])]),
+    (
+        "dfs-console",
+        &[
+            (0, &["location", "parts", "private", "tiles"]),
+            (1, &["plot", "scene", "verdict"]),
+            (2, &["views"]),
+            (3, &["document"]),
+            (4, &["lib"]),
+        ],
+    ),
     (
         "dfs-kubernetes",
         &[
@@ -174,7 +192,7 @@ const LAYERS: &[(&str, Layers)] = &[
         "dfs-master",
         // One folder for each layer, so that no two folders import each other.
         &[
-            (0, &["config", "folder", "metrics", "paged"]),
+            (0, &["charts", "config", "folder", "metrics", "paged"]),
             (1, &["raft"]),
             (2, &["leadership"]),
             (3, &["trust"]),
@@ -273,8 +291,8 @@ const LAYERS: &[(&str, Layers)] = &[
             (
                 5,
                 &[
-                    "check", "masters", "minion", "why", "bench", "complete", "manual", "backup",
-                    "setup", "up", "machine", "offsite", "volumes",
+                    "check", "masters", "minion", "why", "bench", "complete", "console", "manual",
+                    "backup", "setup", "up", "machine", "offsite", "volumes",
                 ],
             ),
             (6, &["main"]),

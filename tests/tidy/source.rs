@@ -6,13 +6,14 @@
 use std::{fs, path::Path, path::PathBuf};
 
 /// The top-level folders that hold crates.
-pub(crate) const CRATES: [&str; 11] = [
+pub(crate) const CRATES: [&str; 12] = [
     "dfs-commit",
     "dfs-trust",
     "dfs-proto",
     "dfs-host",
     "dfs-minion",
     "dfs-meta",
+    "dfs-console",
     "dfs-master",
     "dfs-client",
     "dfs-fuse",

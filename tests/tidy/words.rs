@@ -25,6 +25,7 @@ const BANNED: &[(&str, &str)] = &[
 const OTHERS: &[(&str, &str)] = &[
     ("tokio_util", "crate"),
     ("hyper_util", "crate"),
+    ("http_body_util", "crate"),
     ("INTERNAL_SERVER_ERROR", "hyper::StatusCode"),
     ("server", "tarpc::server"),
     ("Server", "tarpc::client::RpcError"),

@@ -180,7 +180,11 @@ impl Search<'_> {
         }
         why += &alarms;
         let asked = masters.because.clone();
-        Failure::Unreachable { why, asked }
+        Failure::Unreachable {
+            why,
+            asked,
+            cause: crate::failure::Cause::Silence,
+        }
     }
 }
 

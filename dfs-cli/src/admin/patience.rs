@@ -1,6 +1,6 @@
 //! Awaits a call whose duration grows with the tables, for as long as its master answers other calls.
 
-use crate::failure::{Failure, NO_REPLY};
+use crate::failure::{Cause, Failure, NO_REPLY};
 use dfs_proto::{service::AdminClient, wire::within};
 use std::time::Duration;
 use tarpc::client::RpcError;
@@ -25,10 +25,14 @@ pub(crate) use ask_patiently;
 
 /// Marks a leader's silence as a failover, because another master may lead by now.
 pub(crate) fn as_failover(mut failure: Failure) -> Failure {
-    if !failure.is_failover()
-        && let Failure::Unreachable { why, .. } = &mut failure
+    if let Failure::Unreachable {
+        why,
+        cause: cause @ Cause::Silence,
+        ..
+    } = &mut failure
     {
         *why += NO_REPLY;
+        *cause = Cause::Failover;
     }
     failure
 }

@@ -25,6 +25,20 @@ pub(crate) struct Status {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct Console {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// Port on 127.0.0.1 [default: 7490, or any free port if that is taken]
+    #[arg(long)]
+    pub(crate) port: Option<u16>,
+
+    /// Reuse the secret in this file, or create it, so that bookmarks outlast this run
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct Top {
     #[command(flatten)]
     pub(crate) master: Master,

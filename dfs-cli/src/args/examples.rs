@@ -114,6 +114,10 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "dfs status --check --json",
         "Report to a monitoring script.",
     ),
+    (
+        "sudo dfs console",
+        "Print the address of a console for a browser.",
+    ),
     ("sudo dfs top --json", "Print the activity as JSON lines."),
     (
         "dfs ls --master 10.0.0.1:7400 /projects",

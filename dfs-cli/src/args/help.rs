@@ -24,7 +24,9 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Work without a mount", &["put", "get", "cat", "rm"]),
     (
         "Inspect",
-        &["status", "events", "top", "why", "ls", "stat", "locate"],
+        &[
+            "status", "events", "top", "console", "why", "ls", "stat", "locate",
+        ],
     ),
     (
         "Undo",

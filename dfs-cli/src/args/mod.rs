@@ -23,7 +23,7 @@ mod volumes;
 
 pub(crate) use authority::{Authority, AuthorityExport, AuthorityIssuer};
 pub(crate) use cluster::{
-    Backup, Check, Minion, MinionDrain, MinionNamed, MinionRemove, Restore, Status, Top,
+    Backup, Check, Console, Minion, MinionDrain, MinionNamed, MinionRemove, Restore, Status, Top,
 };
 pub(crate) use cold::Cold;
 pub(crate) use examples::{Example, examples_of};
@@ -131,6 +131,11 @@ pub(crate) enum Command {
     Status(Status),
     /// Watch operations, bytes and latency by mount, minion and directory
     Top(Top),
+    /// Serve a console for a browser: health, machines, space, activity, history and events
+    ///
+    /// It listens on loopback until you interrupt it, and prints an address with a secret. It shows what your
+    /// identity may see, and changes nothing.
+    Console(Console),
     /// List a directory
     Ls(Ls),
     /// Copy local files into the file system, without a mount

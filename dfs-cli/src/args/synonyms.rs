@@ -20,6 +20,7 @@ const SYNONYMS: &[(&str, &str, &str)] = &[
     ("", "health info state df", "`dfs status` shows the health and the free space"),
     ("", "usage dirinfo", "`dfs du` shows the usage of a tree, and `dfs snapshot space` that of old contents"),
     ("", "log logs journal", "`dfs events` lists the cluster's events, and `dfs history` the versions of a file"),
+    ("", "dashboard gui page ui web", "`dfs console` serves a console for a browser"),
     ("", "stats iostat perf monitor watch", "`dfs top` shows the activity"),
     ("", "ps clients sessions", "`dfs mounts --all` lists the mounts of all machines"),
     ("", "list dir", "`dfs ls` lists a directory, and `dfs machine list` the machines"),

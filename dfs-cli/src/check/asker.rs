@@ -1,7 +1,7 @@
 //! Master connection for `dfs check` that reconnects and retries across a master restart.
 
 use crate::{
-    admin::{Admin, ask_patiently, outage::Outage},
+    admin::{Admin, ask_patiently, retry::Retry},
     args,
     failure::Failure,
     place,
@@ -27,17 +27,13 @@ impl Asker<'_> {
         &mut self,
         mut call: impl AsyncFnMut(&Admin) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut outage = Outage::default();
-        loop {
-            match call(&self.admin).await {
-                Ok(answer) => return Ok(answer),
-                Err(failure) => outage.pause(failure).await?,
-            }
-            let masters = place::masters(self.master)?;
-            if let Ok(admin) = Admin::reach(masters, self.master.timeout).await {
+        let attempt = async |is_repeat| {
+            if is_repeat && let Ok(admin) = Admin::of(self.master).await {
                 self.admin = admin;
             }
-        }
+            call(&self.admin).await
+        };
+        Retry::OUTAGE.run(attempt).await
     }
 
     /// Returns the records of the given blocks, omitting unknown blocks.

@@ -1,70 +1,24 @@
-//! `dfs du`: adds up the parts of the master's walk, and prints them by subdirectory or by owner.
+//! `dfs du`: prints the sums of a tree by subdirectory or by owner.
 
 use crate::{
-    admin::{Admin, ask, this_user},
+    admin::Admin,
     args,
     failure::Failure,
-    files::job::Job,
+    files::{
+        job::Job,
+        tally::{self, Tally},
+    },
     text::{self, count, printable, thousands, verbatim},
 };
 use dfs_host::{
     progress::{Progress, Unit},
     settings::show_bytes,
 };
-use dfs_proto::{
-    attr::FileKind,
-    id::InodeId,
-    name::Name,
-    service::{Asker, Usage, UsagePart, UsageRequest},
-};
+use dfs_proto::{attr::FileKind, id::InodeId, name::Name, service::Usage};
 use serde_json::{Value, json};
-use std::{
-    cmp::Reverse,
-    collections::{HashMap, HashSet},
-    hash::{BuildHasher, RandomState},
-    io::Write,
-    mem,
-    os::unix::ffi::OsStrExt,
-    path::Path,
-    time::Duration,
-};
-
-/// Timeout for one part. The master answers within a second, but a full part may meet a slow link.
-const PART_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The sum of a walk's parts.
-#[derive(Default)]
-struct Tally {
-    total: Usage,
-    groups: HashMap<u64, Usage>,
-    names: HashMap<u64, Name>,
-    linked: HashSet<InodeId>,
-    unreadable: Vec<Vec<u8>>,
-}
+use std::{cmp::Reverse, io::Write, mem, os::unix::ffi::OsStrExt, path::Path};
 
 impl Tally {
-    fn take(&mut self, part: UsagePart) {
-        if part.is_first {
-            *self = Tally::default();
-        }
-        self.names.extend(part.names);
-        self.unreadable
-            .extend(part.unreadable.into_iter().map(Vec::from));
-        for (group, usage) in part.sums {
-            self.add(group, usage);
-        }
-        for (inode, group, usage) in part.linked {
-            if self.linked.insert(inode) {
-                self.add(group, usage);
-            }
-        }
-    }
-
-    fn add(&mut self, group: u64, usage: Usage) {
-        self.total += usage;
-        *self.groups.entry(group).or_default() += usage;
-    }
-
     /// The groups with their names, largest first. `top` names the files outside all subdirectories.
     fn lines(&self, args: &args::Du, top: &[u8]) -> Vec<(u64, Vec<u8>, Usage)> {
         let name = |group: u64| match args.by {
@@ -135,63 +89,18 @@ async fn walk(
     mut job: Job,
     directory: InodeId,
 ) -> Result<Tally, Failure> {
-    let user = this_user();
-    let asker = Asker {
-        is_privileged: user.uid == 0,
-        user,
-        ..Asker::privileged()
-    };
-    let (shown, by_owner) = (printable(path), args.by == args::Grouping::Owner);
     let progress = Progress::begin("counting files", Unit::Items, None);
-    let (mut tally, mut intact) = (Tally::default(), None);
-    loop {
-        let next = async |admin: &Admin| {
-            // A failed call may have lost a part, so its token is not used again.
-            let token = intact
-                .take()
-                .unwrap_or_else(|| RandomState::new().hash_one(directory));
-            let request = UsageRequest {
-                token,
-                directory,
-                by_owner,
-            };
-            let part = next_part(admin, &shown, asker.clone(), request).await?;
-            intact = Some(token);
-            Ok(part)
-        };
-        let part = job.poll(next).await?;
-        let (is_last, lacks_changes) = (part.is_last, part.lacks_changes);
-        tally.take(part);
-        progress.at(tally.total.files + tally.total.directories);
-        if is_last {
-            drop(progress);
-            if lacks_changes {
-                eprintln!(
-                    "dfs: the sums may lack the last changes of a mount; see `dfs mounts --all`"
-                );
-            }
-            return Ok(tally);
-        }
+    let observe = |sums: &Tally| {
+        progress.at(sums.total.files + sums.total.directories);
+        true
+    };
+    let tree = (directory, args.by == args::Grouping::Owner);
+    let sums = tally::walk(&mut job, &printable(path), tree, observe).await?;
+    drop(progress);
+    if sums.lacks_changes {
+        eprintln!("dfs: the sums may lack the last changes of a mount; see `dfs mounts --all`");
     }
-}
-
-async fn next_part(
-    admin: &Admin,
-    shown: &str,
-    asker: Asker,
-    request: UsageRequest,
-) -> Result<UsagePart, Failure> {
-    let earlier = |why: &str| Err(Failure::Declined(format!("{why}; du(1) works meanwhile")));
-    if admin.relayed.is_none() && !admin.has_long_jobs() {
-        return earlier("the leading master runs an earlier build, and needs an upgrade");
-    }
-    match ask!(admin, shown, usage(asker, request), PART_TIMEOUT).await {
-        // A relay states no revision, and closes the link on an unknown call.
-        Err(Failure::Untrusted(_)) => {
-            earlier("the mount has ended, or runs an earlier build and needs `dfs reload`")
-        }
-        answer => answer,
-    }
+    Ok(sums)
 }
 
 fn size(args: &args::Du, usage: &Usage) -> u64 {

@@ -1,7 +1,7 @@
 //! Follows a master's long work on a tree, across changes of the leader.
 
 use crate::{
-    admin::{Admin, outage::Outage},
+    admin::{Admin, retry::Retry},
     args, deadline,
     failure::Failure,
     place::Place,
@@ -14,14 +14,14 @@ use tokio::time::sleep;
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// A connection that follows the leader.
-pub(super) struct Job {
+pub(crate) struct Job {
     admin: Admin,
     place: Place,
     timeout: Duration,
 }
 
 impl Job {
-    pub(super) fn new(admin: Admin, place: Place, master: &args::Master) -> Job {
+    pub(crate) fn new(admin: Admin, place: Place, master: &args::Master) -> Job {
         Job {
             admin,
             place,
@@ -34,19 +34,17 @@ impl Job {
         &mut self,
         mut call: impl AsyncFnMut(&Admin) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut outage = Outage::default();
-        loop {
-            match call(&self.admin).await {
-                Ok(answer) => return Ok(answer),
-                Err(failure) => outage.pause(failure).await?,
-            }
+        let attempt = async |is_repeat| {
             // A relay answers only about inodes that its link has found.
-            if let Ok(admin) = Admin::of_place(&self.place, self.timeout).await
+            if is_repeat
+                && let Ok(admin) = Admin::of_place(&self.place, self.timeout).await
                 && admin.find(&self.place, true).await.is_ok()
             {
                 self.admin = admin;
             }
-        }
+            call(&self.admin).await
+        };
+        Retry::OUTAGE.run(attempt).await
     }
 
     /// Shows the count that `done` returns, until it returns none or the count stands still.

@@ -1,8 +1,8 @@
 //! Fetches the differences of a tree from the master, page by page and across failovers.
 
 use crate::{
-    admin::{Admin, PAGE_TIMEOUT, ask_patiently, this_user},
-    args, deadline,
+    admin::{Admin, PAGE_TIMEOUT, ask_patiently, retry::Retry, this_user},
+    args,
     failure::Failure,
     place::{self, Place},
 };
@@ -14,12 +14,7 @@ use std::{
     hash::{BuildHasher, RandomState},
     os::unix::ffi::OsStrExt,
     path::Path,
-    time::Duration,
 };
-use tokio::time::{Instant, sleep};
-
-/// The pause before the leader is searched again.
-const RETRY: Duration = Duration::from_millis(200);
 
 /// A comparison on the master.
 pub(super) struct Differences {
@@ -80,24 +75,11 @@ impl Differences {
 
     /// The next page; `None` if a master of an earlier release has become the leader.
     pub(super) async fn next(&mut self, shown: &str) -> Result<Option<DiffPage>, Failure> {
-        let mut until = None;
-        loop {
-            match self.attempt(shown).await {
-                Err(failure)
-                    if (failure.is_failover()
-                        || matches!(
-                            failure,
-                            Failure::Unreachable { .. } | Failure::SilentMount(_)
-                        ))
-                        && Instant::now()
-                            < *until.get_or_insert(Instant::now() + deadline::USUAL) =>
-                {
-                    self.admin = None;
-                    sleep(RETRY).await;
-                }
-                page => return page,
-            }
-        }
+        let attempt = async |is_repeat| {
+            self.admin.take_if(|_| is_repeat);
+            self.attempt(shown).await
+        };
+        Retry::OUTAGE.run(attempt).await
     }
 
     async fn attempt(&mut self, shown: &str) -> Result<Option<DiffPage>, Failure> {

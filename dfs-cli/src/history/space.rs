@@ -2,7 +2,7 @@
 
 use super::times::local;
 use crate::{
-    admin::{Admin, PAGE_TIMEOUT, ask, if_offered},
+    admin::{Admin, ask},
     args,
     failure::Failure,
     text::{Table, count, print, printable, span, verbatim},
@@ -13,9 +13,10 @@ use dfs_host::{
     settings::show_bytes,
 };
 use dfs_proto::service::{
-    BackupSpace, Eviction, EvictionCause, NamedSnapshots, Offsite, OffsiteProgress, SnapshotSpace,
+    BackupSpace, Eviction, EvictionCause, Facts, NamedSnapshots, Offsite, OffsiteProgress,
+    SnapshotSpace,
 };
-use dfs_proto::wire::{BACKUP_REVISION, DEFAULTS_REVISION, within};
+use dfs_proto::wire::DEFAULTS_REVISION;
 use serde_json::{Value, json};
 use std::{io::Write, time::Duration};
 
@@ -34,16 +35,6 @@ pub(crate) struct Summary {
     offsite: Option<Offsite>,
     progress: Option<OffsiteProgress>,
     backup: Option<BackupSpace>,
-}
-
-/// The newest recent backup of the masters, if the leader and any relay know of one.
-async fn backup_space(admin: &Admin) -> Result<Option<BackupSpace>, Failure> {
-    if admin.relayed.is_none() && admin.revised().revision < BACKUP_REVISION {
-        return Ok(None);
-    }
-    let client = admin.own_link().await;
-    let asked = admin.call("status", client.backup_space(within(PAGE_TIMEOUT)));
-    Ok(if_offered(asked.await)?.flatten())
 }
 
 fn backup_line(backup: BackupSpace) -> String {
@@ -103,34 +94,17 @@ fn offsite_line(state: &Offsite, progress: Option<&OffsiteProgress>) -> String {
 }
 
 impl Summary {
-    /// Asks the master; `None` if it refuses or is too old.
-    pub(crate) async fn of(
-        admin: &Admin,
-        named: NamedSnapshots,
-        offsite: Option<Offsite>,
-    ) -> Result<Option<Summary>, Failure> {
-        if admin.require_recent("status").is_err() {
-            return Ok(None);
-        }
-        let Some(space) = if_offered(ask!(admin, "status", snapshot_space()).await)? else {
-            return Ok(None);
-        };
-        let evictions = match space.evicted_files {
-            0 => Vec::new(),
-            _ => if_offered(ask!(admin, "status", evictions()).await)?.unwrap_or_default(),
-        };
-        let progress = match offsite.as_ref().is_some_and(|state| state.run.is_some()) {
-            true => admin.offsite_progress().await?,
-            false => None,
-        };
-        Ok(Some(Summary {
-            space,
-            evictions,
-            named,
-            offsite,
-            progress,
-            backup: backup_space(admin).await?,
-        }))
+    /// `None` if the caller may not see the space, or the master is too old.
+    pub(crate) fn of(facts: &Facts) -> Option<Summary> {
+        let condition = facts.condition.as_ref()?;
+        Some(Summary {
+            space: facts.snapshot_space?,
+            evictions: facts.evictions.clone().unwrap_or_default(),
+            named: condition.named.clone(),
+            offsite: condition.offsite.clone(),
+            progress: facts.offsite_progress.clone(),
+            backup: facts.backup,
+        })
     }
 
     /// The lines of `dfs status`. The floor is a detail.

@@ -7,7 +7,7 @@ use super::{
     times::{self, local},
 };
 use crate::{
-    admin::{PAGE_TIMEOUT, ask},
+    admin::{PAGE_TIMEOUT, ask, retry::Retry},
     args,
     failure::Failure,
 };
@@ -28,14 +28,7 @@ use std::{
     io::Write,
     os::unix::ffi::OsStrExt,
     path::Path,
-    time::Duration,
 };
-use tokio::time::{self, sleep};
-
-/// How long the command waits for a master that has stopped during the undo.
-const MASTER_WAIT: Duration = Duration::from_secs(75);
-/// The pause between two attempts to reach it.
-const REDIAL: Duration = Duration::from_millis(200);
 
 /// The variants of a request.
 #[derive(Clone, Copy)]
@@ -182,8 +175,16 @@ pub(super) async fn follow(
         }
         progress.1.at(done);
     };
-    let mut answered = time::Instant::now();
-    loop {
+    let mut poll = async |is_repeat| {
+        if is_repeat
+            && let Ok(again) = Target::of(master, path).await
+            && match work {
+                Work::Clone(_, new) => again.include(new).await.is_ok(),
+                Work::Undo | Work::Dry => true,
+            }
+        {
+            target.admin = again.admin;
+        }
         let (client, asker) = (target.admin.revised(), target.asker(&request.subject));
         let (context, request) = (within(PAGE_TIMEOUT), request.clone());
         let answer = match work {
@@ -194,38 +195,15 @@ pub(super) async fn follow(
                     .await
             }
         };
-        let answer = target.admin.answer(&target.shown, answer);
-        match answer.as_ref().map(|answer| &answer.state) {
-            Ok(UndoState::Ended(_) | UndoState::Refused(_)) => return answer,
-            Ok(UndoState::Waiting) => {
-                if let Ok(names @ 1..) = answer.as_ref().map(|answer| answer.notes.returning.count)
-                {
-                    show("counting names", names, None);
-                }
-                answered = time::Instant::now();
-            }
-            Ok(UndoState::Running(report)) => {
-                show("restoring", report.done, Some(report.names));
-                answered = time::Instant::now();
-            }
-            Err(
-                Failure::Unreachable { .. }
-                | Failure::Refused {
-                    source: FsError::Unavailable(_),
-                    ..
-                },
-            ) if answered.elapsed() < MASTER_WAIT => {
-                sleep(REDIAL).await;
-                if let Ok(again) = Target::of(master, path).await
-                    && match work {
-                        Work::Clone(_, new) => again.include(new).await.is_ok(),
-                        Work::Undo | Work::Dry => true,
-                    }
-                {
-                    target.admin = again.admin;
-                }
-            }
-            Err(_) => return answer,
+        target.admin.answer(&target.shown, answer)
+    };
+    loop {
+        let answer = Retry::OUTAGE.run(&mut poll).await?;
+        match (&answer.state, answer.notes.returning.count) {
+            (UndoState::Ended(_) | UndoState::Refused(_), _) => return Ok(answer),
+            (UndoState::Waiting, 0) => {}
+            (UndoState::Waiting, names) => show("counting names", names, None),
+            (UndoState::Running(report), _) => show("restoring", report.done, Some(report.names)),
         }
     }
 }

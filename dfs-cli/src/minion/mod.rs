@@ -2,7 +2,7 @@
 
 use crate::network;
 use crate::{
-    admin::{Admin, SCAN_TIMEOUT, ask},
+    admin::{Admin, SCAN_TIMEOUT, ask, retry::Retry},
     args,
     failure::{Failure, machine},
     place,
@@ -11,12 +11,12 @@ use crate::{
 };
 use dfs_host::progress::{Progress, Unit};
 use dfs_host::report::{is_drained, kind, last_copies_lines, minion_drain_note};
-use dfs_proto::{error::FsError, id::MinionId, service::Alarm};
+use dfs_proto::{id::MinionId, service::Alarm};
 use std::{
     io::{self, IsTerminal, Write},
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// Interval between polls of a drain's progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -165,28 +165,21 @@ pub(crate) async fn through_outage<T>(
     timeout: Duration,
     mut poll: impl AsyncFnMut() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let deadline = Instant::now() + timeout;
-    let mut outcome = poll().await;
-    if outcome.as_ref().is_err_and(is_outage) {
-        let seconds = timeout.as_secs();
-        eprintln!("dfs: the master is unavailable; retrying for up to {seconds} s");
-    }
-    while outcome.as_ref().is_err_and(is_outage) && Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
-        outcome = poll().await;
-    }
-    outcome
-}
-
-fn is_outage(failure: &Failure) -> bool {
-    matches!(
-        failure,
-        Failure::Unreachable { .. }
-            | Failure::Refused {
-                source: FsError::NotLeader { .. } | FsError::Unavailable(_),
-                ..
-            }
-    )
+    let attempt = async |is_repeat: bool| {
+        let outcome = poll().await;
+        if !is_repeat
+            && outcome
+                .as_ref()
+                .is_err_and(|failure| failure.cause().is_some())
+        {
+            eprintln!(
+                "dfs: the master is unavailable; retrying for up to {} s",
+                timeout.as_secs()
+            );
+        }
+        outcome
+    };
+    Retry::OUTAGE.within(timeout).run(attempt).await
 }
 
 pub(crate) async fn set_draining(
@@ -219,25 +212,4 @@ async fn remove(args: &args::MinionRemove, out: &mut dyn Write) -> Result<(), Fa
     )
     .await?;
     writeln!(out, "minion {minion}: removed").map_err(machine("print"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn only_an_outage_is_retried_and_only_until_the_timeout() {
-        let down = || Failure::Unreachable {
-            why: String::new(),
-            asked: String::new(),
-        };
-        let survives = async |failure, timeout| {
-            let mut first = Some(failure);
-            let poll = async || first.take().map_or(Ok(()), Err);
-            through_outage(timeout, poll).await.is_ok()
-        };
-        assert!(survives(down(), OUTAGE_MAX).await);
-        assert!(!survives(down(), Duration::ZERO).await);
-        assert!(!survives(Failure::NotDrained(MinionId(1)), OUTAGE_MAX).await);
-    }
 }

@@ -2,10 +2,9 @@
 
 use super::{json, page, reach::check_reach};
 use crate::{
-    admin::{Admin, outage::Outage},
+    admin::{Admin, retry::Retry},
     args,
     failure::{Failure, machine},
-    history::space::Summary,
 };
 use dfs_host::{
     clock::{Clock, SystemClock},
@@ -37,44 +36,28 @@ fn clock_note(sent: Timestamp, theirs: Timestamp) -> Option<Alarm> {
 /// Runs `dfs status`.
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
     let questions = async |admin: &Admin| {
-        let mut condition = admin.condition(true).await?;
         let sent = SystemClock.wall();
-        let occupancy = admin.occupancy().await?;
-        let clock = occupancy.and_then(|all| clock_note(sent, all.at));
-        let group = admin.group().await?.unwrap_or_default();
-        // Both questions try disks, and may have raised an alarm.
-        if group.keeping_up() < group.voters().1 || occupancy.is_some_and(|all| !all.all_count) {
-            condition = admin.condition(false).await?;
-        }
-        check_reach(admin, &mut condition).await;
-        let Condition {
-            status,
-            mut fleet,
-            named,
-            offsite,
-            cold,
-            ..
-        } = condition;
-        let snapshots = Summary::of(admin, named, offsite).await?;
-        fleet.notes.extend(clock);
-        Ok((status, fleet, (snapshots, cold, occupancy), group))
+        let mut facts = admin.summary().await?;
+        let clock = facts.now.and_then(|theirs| clock_note(sent, theirs));
+        let condition = facts.condition.as_mut().expect("a summary has it");
+        condition
+            .status
+            .sessions
+            .extend(facts.sessions.take().into_iter().flatten());
+        check_reach(admin, condition).await;
+        condition.fleet.notes.extend(clock);
+        Ok(facts)
     };
-    let (admin, (status, fleet, (snapshots, cold, occupancy), group)) =
-        Admin::inquire(&args.master, questions).await?;
-    let (health, sentence) = health(&status, &fleet);
+    let (admin, facts) = Admin::inquire(&args.master, questions).await?;
+    let Condition { status, fleet, .. } = facts.condition.as_ref().expect("a summary has it");
+    let (health, sentence) = health(status, fleet);
     let text = match args.json {
-        true => json::render(
-            &status,
-            (&group, &fleet),
-            health,
-            &sentence,
-            (snapshots.as_ref(), cold.as_ref(), occupancy),
-        ),
+        true => json::render(status, fleet, (health, &sentence), &facts),
         false => page::render(
-            &status,
-            (&group, &fleet),
+            status,
+            fleet,
             &admin.address.to_string(),
-            (snapshots.as_ref(), cold.as_ref(), occupancy),
+            &facts,
             args.details,
         ),
     };
@@ -91,14 +74,15 @@ pub(crate) async fn after_start(
     masters: usize,
     minions: usize,
 ) -> Result<String, Failure> {
-    let mut outage = Outage::default();
-    loop {
-        match Admin::inquire(master, async |admin| settle(admin, masters, minions).await).await {
-            // Masters that start together on a slow machine may need several elections.
-            Err(failure) if masters > 1 => outage.pause(failure).await?,
-            settled => return Ok(settled?.1),
-        }
-    }
+    // Masters that start together on a slow machine may need several elections.
+    let retry = if masters > 1 {
+        Retry::OUTAGE
+    } else {
+        Retry::OUTAGE.within(Duration::ZERO)
+    };
+    let attempt =
+        async |_| Admin::inquire(master, async |admin| settle(admin, masters, minions).await).await;
+    Ok(retry.run(attempt).await?.1)
 }
 
 async fn settle(admin: &Admin, masters: usize, minions: usize) -> Result<String, Failure> {

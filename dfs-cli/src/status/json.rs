@@ -1,10 +1,10 @@
 //! Renders the cluster status as JSON. Keys are never renamed. Ids that may exceed 2^53 are
 //! strings, because some JSON parsers round larger numbers.
 
-use super::page::Contents;
+use super::page::cold;
 use crate::history::space::Summary;
 use dfs_host::report::{Health, minion_state};
-use dfs_proto::service::{Alarm, Fleet, Occupancy};
+use dfs_proto::service::{Alarm, Facts, Fleet, Occupancy};
 use dfs_proto::{
     log::StandbyStatus,
     minion::DiskState,
@@ -15,11 +15,12 @@ use serde_json::{Value, json};
 /// The whole status as one object.
 pub(crate) fn render(
     status: &Status,
-    (group, fleet): (&GroupStatus, &Fleet),
-    health: Health,
-    sentence: &str,
-    (snapshots, cold, occupancy): Contents<'_>,
+    fleet: &Fleet,
+    (health, sentence): (Health, &str),
+    facts: &Facts,
 ) -> String {
+    let (summary, occupancy) = (Summary::of(facts), facts.occupancy);
+    let snapshots = summary.as_ref();
     let advice = |one: &Alarm| {
         let (kind, subject) = one.key();
         json!({ "what": one.what, "remedy": one.remedy, "kind": kind, "subject": subject })
@@ -44,10 +45,10 @@ pub(crate) fn render(
         "snapshots": snapshots.map(Summary::json),
         "backup": snapshots.and_then(Summary::backup_json),
         "offsite": snapshots.and_then(Summary::offsite_json),
-        "cold": cold.map(crate::files::cold::json),
+        "cold": cold(facts).map(crate::files::cold::json),
         "copies": status.copies,
         "copies_min": status.copies_min,
-        "masters": masters(group),
+        "masters": masters(&facts.group()),
         "minions": minions(status),
         "sessions": status.sessions.iter().map(session).collect::<Vec<_>>(),
         "blocks": status.blocks,
@@ -183,10 +184,9 @@ mod tests {
         let (health, sentence) = health(&status, &Default::default());
         let text = render(
             &status,
-            (&GroupStatus::default(), &Fleet::default()),
-            health,
-            &sentence,
-            (None, None, None),
+            &Fleet::default(),
+            (health, &sentence),
+            &Facts::default(),
         );
         let value: Value = serde_json::from_str(&text).expect("is JSON");
         assert_eq!(value["health"], "healthy");

@@ -12,28 +12,22 @@ use dfs_host::{
 use dfs_proto::service::Alarm;
 use dfs_proto::{
     log::StandbyStatus,
-    service::{ColdStatus, Fleet, GroupStatus, MinionStatus, Occupancy, Status},
+    service::{ColdStatus, Facts, Fleet, GroupStatus, MinionStatus, Occupancy, Status},
 };
 use std::{collections::BTreeSet, fmt::Write};
 
 /// The notes that the page of a healthy cluster has room for.
 const NOTES_MAX: usize = 3;
 
-/// The figures that an earlier master or a limited client lacks.
-pub(super) type Contents<'a> = (
-    Option<&'a Summary>,
-    Option<&'a ColdStatus>,
-    Option<Occupancy>,
-);
-
 /// The whole page. Without details, only a cluster that needs attention gets tables.
 pub(crate) fn render(
     status: &Status,
-    (group, fleet): (&GroupStatus, &Fleet),
+    fleet: &Fleet,
     address: &str,
-    space: Contents<'_>,
+    facts: &Facts,
     has_details: bool,
 ) -> String {
+    let group = &facts.group();
     let (health, sentence) = health(status, fleet);
     let has_tables = has_details || health != Health::Well;
     let mut page = String::new();
@@ -52,8 +46,8 @@ pub(crate) fn render(
     );
     section(sentence);
     section(match has_details {
-        true => summary(status, group, address, space),
-        false => brief(status, (group, fleet), address, space),
+        true => summary(status, group, address, facts),
+        false => brief(status, (group, fleet), address, facts),
     });
     if has_tables {
         if group.masters.len() > 1 {
@@ -88,8 +82,9 @@ fn brief(
     status: &Status,
     (group, fleet): (&GroupStatus, &Fleet),
     address: &str,
-    (snapshots, cold, occupancy): Contents<'_>,
+    facts: &Facts,
 ) -> String {
+    let (snapshots, cold, occupancy) = (Summary::of(facts), cold(facts), facts.occupancy);
     let space = &status.space;
     let mut text = format!(
         "space     {} used, {} free of {}\n\
@@ -120,12 +115,8 @@ fn brief(
     text
 }
 
-fn summary(
-    status: &Status,
-    group: &GroupStatus,
-    address: &str,
-    (snapshots, cold, occupancy): Contents<'_>,
-) -> String {
+fn summary(status: &Status, group: &GroupStatus, address: &str, facts: &Facts) -> String {
+    let (snapshots, cold, occupancy) = (Summary::of(facts), cold(facts), facts.occupancy);
     let snapshots = snapshots.map(|all| all.lines(true)).unwrap_or_default();
     let cold = cold
         .map(|cold| format!("cold      {}\n", cold_line(cold, status)))
@@ -163,6 +154,11 @@ fn summary(
         status.build,
         status.filesystem,
     )
+}
+
+/// The state of erasure coding, unless the master is too old.
+pub(super) fn cold(facts: &Facts) -> Option<&ColdStatus> {
+    facts.condition.as_ref()?.cold.as_ref()
 }
 
 /// The bytes of the files. The figure of `df` is only a substitute, because it falls with each lost copy.
@@ -395,12 +391,11 @@ mod tests {
     use dfs_proto::{minion::Liveness, service::Alarm};
 
     fn page(status: &Status, fleet: &Fleet, has_details: bool) -> String {
-        let group = GroupStatus::default();
         render(
             status,
-            (&group, fleet),
+            fleet,
             "10.0.0.9:7400",
-            (None, None, None),
+            &Facts::default(),
             has_details,
         )
     }

@@ -3,6 +3,7 @@
 use super::{
     protocol::SOCKET,
     revive::hidden_volumes,
+    settings::{directory, settings},
     store::{Store, is_admin},
 };
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
     setup::{may_install, own_name},
     text::{print, printable},
 };
-use dfs_host::{paths, report::shell_word, settings::SettingsFile};
+use dfs_host::{paths, report::shell_word};
 use nix::unistd::{geteuid, syncfs};
 use std::{
     fs::{self, DirBuilder},
@@ -26,16 +27,6 @@ use std::{
 };
 
 const PODMAN_SETTINGS: &str = "/etc/containers/containers.conf.d/dfs.conf";
-
-fn settings() -> Result<SettingsFile, Failure> {
-    Ok(SettingsFile::open(&paths::settings().join("volumes.toml"))?)
-}
-
-/// The directory of all volumes on this machine.
-pub(super) fn directory() -> Result<PathBuf, Failure> {
-    let named = settings()?.get("directory").map(PathBuf::from);
-    Ok(named.unwrap_or_else(|| paths::mount_point().join("volumes")))
-}
 
 /// The units, or none without systemd.
 fn units() -> Result<Option<[Daemon; 2]>, Failure> {

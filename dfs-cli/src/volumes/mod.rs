@@ -8,6 +8,7 @@ mod options;
 mod plugin;
 mod protocol;
 mod revive;
+mod settings;
 mod store;
 mod uses;
 
@@ -21,7 +22,7 @@ pub(crate) async fn run(args: &Volumes, out: &mut dyn Write) -> Result<(), Failu
     match args {
         Volumes::Enable(args) => enable::enable(args, out).await,
         Volumes::Disable => enable::disable(out).await,
-        Volumes::Serve => protocol::serve(enable::directory()?).await,
+        Volumes::Serve => protocol::serve(settings::directory()?).await,
         Volumes::Revive => revive::run().await,
     }
 }

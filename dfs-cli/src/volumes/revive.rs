@@ -3,7 +3,7 @@
 //! Neither engine repeats a failed start, and a bind of a mount that has ended stays dead. Holding an
 //! engine back would stop the machine's other containers too.
 
-use super::{enable, error::Error, plugin::saved_names, protocol::SOCKET, store::output};
+use super::{error::Error, plugin::saved_names, protocol::SOCKET, settings, store::output};
 use crate::{
     failure::Failure,
     mounts::{self, Mount},
@@ -44,7 +44,7 @@ impl Container {
     /// Each of its mounts that dfs provides, with a path of the host on the same dfs mount.
     fn mounts(&self, table: &[Mount]) -> Vec<(&Value, PathBuf)> {
         let point = |mount: &Value| match text(&mount["Driver"]) {
-            "dfs" => enable::directory().ok(),
+            "dfs" => settings::directory().ok(),
             _ => {
                 let source = Path::new(text(&mount["Source"]));
                 let (found, _) = mounts::enter(source, table, |at| fs::read_link(at).ok())?;

@@ -9,12 +9,13 @@
 //! [`APPLY_DELAY`]. The kernel itself discards a getattr reply that an invalidation overtook (see `looks`).
 
 mod directories;
+mod jobs;
 mod names;
 mod sizes;
 
 pub(crate) use names::Holds;
 
-use self::names::{NAME_WAIT, NAMES_WAIT, Names};
+use self::jobs::{NAME_WAIT, NAMES_WAIT, Names};
 use super::{
     call::Call,
     drain::drain,

@@ -1,24 +1,31 @@
 //! Answers HTTP requests from a daemon's [`Site`]: routes, checks and response headers.
 
 use super::scrape::{self, Scrape};
-use hyper::{Method, Request, Response, StatusCode, body::Incoming, header, http::uri::Authority};
+use hyper::{
+    Method, Request, Response, StatusCode, Uri, body::Incoming, header, http::uri::Authority,
+};
 use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 use std::{net::IpAddr, sync::Arc};
 use tokio::{sync::Mutex, task::spawn_blocking};
 
 /// Pages may load only the daemon's own assets, and no inline script or style.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
-                      img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+                      img-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
 /// The content that a daemon serves. The methods run on a blocking thread, one call at a time.
 ///
-/// Readers need no login, so the content must include no file names or secrets.
+/// Readers need no login, so a site that admits all paths must show no file names or secrets.
 pub trait Site: Send + Sync + 'static {
+    /// Whether a request for this path gets any content. This method must not block.
+    fn admits(&self, _path: &str) -> bool {
+        true
+    }
+
     /// Adds the daemon's metrics, for `/metrics`.
     fn measure(&self, scrape: &mut Scrape<'_>);
 
-    /// Returns the document at any other path, if there is one.
-    fn page(&self, _path: &str) -> Option<Reply> {
+    /// Returns the document at any other path and its query, if there is one.
+    fn page(&self, _target: &str) -> Option<Reply> {
         None
     }
 }
@@ -30,6 +37,14 @@ pub struct Reply {
     pub content_type: &'static str,
     /// The content.
     pub body: String,
+}
+
+impl Reply {
+    /// A page for a browser.
+    pub fn html(body: String) -> Reply {
+        let content_type = "text/html; charset=utf-8";
+        Reply { content_type, body }
+    }
 }
 
 /// The state that the connections of an endpoint share.
@@ -51,11 +66,17 @@ impl Router {
         if ![Method::GET, Method::HEAD].contains(request.method()) {
             return error(StatusCode::METHOD_NOT_ALLOWED, "This address is read-only.");
         }
-        let (site, path) = (Arc::clone(&self.site), request.uri().path().to_owned());
+        if !self.site.admits(request.uri().path()) {
+            return error(
+                StatusCode::FORBIDDEN,
+                "Open the whole address that the command has printed.",
+            );
+        }
+        let (site, uri) = (Arc::clone(&self.site), request.uri().clone());
         let rendering = Arc::clone(&self.rendering).lock_owned().await;
         let rendered = spawn_blocking(move || {
             let _rendering = rendering;
-            render(site, &path)
+            render(site, &uri)
         });
         let stopping = |_| error(StatusCode::SERVICE_UNAVAILABLE, "The daemon is stopping.");
         rendered.await.unwrap_or_else(stopping)
@@ -74,8 +95,8 @@ impl Router {
     }
 }
 
-fn render(site: Arc<dyn Site>, path: &str) -> Response<String> {
-    if path == "/metrics" {
+fn render(site: Arc<dyn Site>, uri: &Uri) -> Response<String> {
+    if uri.path() == "/metrics" {
         return match scrape::text(move |scrape| site.measure(scrape)) {
             Ok(text) => response(StatusCode::OK, CONTENT_TYPE, text),
             Err(_) => error(
@@ -84,7 +105,7 @@ fn render(site: Arc<dyn Site>, path: &str) -> Response<String> {
             ),
         };
     }
-    match site.page(path) {
+    match site.page(uri.path_and_query().map_or("/", |target| target.as_str())) {
         Some(reply) => response(StatusCode::OK, reply.content_type, reply.body),
         None => error(
             StatusCode::NOT_FOUND,
@@ -104,6 +125,7 @@ fn response(status: StatusCode, content_type: &'static str, body: String) -> Res
         .header(header::ALLOW, "GET, HEAD")
         .header(header::CACHE_CONTROL, "no-store")
         .header(header::CONTENT_SECURITY_POLICY, POLICY)
+        .header(header::REFERRER_POLICY, "no-referrer")
         .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
         .body(body)
         .expect("the headers are constants")

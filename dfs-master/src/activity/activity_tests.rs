@@ -42,26 +42,17 @@ fn report(span: Duration, directories: &[(u64, u64)]) -> ActivityReport {
 }
 
 #[test]
-fn a_steady_load_gives_a_flat_hour_and_silence_gives_zeros() {
+fn the_charts_get_all_work_once() {
     let (activity, mut reporter) = (Activity::new(START), Reporter::new(START));
-    let (mut now, mut reports) = (START, 0);
-    for call in 1..=10_000 {
+    let mut now = START;
+    for call in 1..=100 {
         now += Duration::from_millis(700);
         if let Some(report) = reporter.due(now, || work(call * 70)) {
             activity.note_mount(SessionId(1), report, now);
-            reports += 1;
         }
     }
-    let hour = activity.history(now);
-    assert_eq!((reports, hour.len()), (5000, 360));
-    assert_eq!((hour[0].age, hour[359].age), (3600 * SECOND, 10 * SECOND));
-    for sample in hour {
-        assert_eq!(sample.mounts, per_second(100));
-        assert_eq!(sample.minions, Rates::default());
-    }
-    let later = activity.history(now + 1803 * SECOND);
-    assert_eq!(later[179].mounts, per_second(100));
-    assert_eq!(later[180].mounts, Rates::default());
+    assert_eq!(activity.take_work().0, [(SessionId(1), work(7000))].into());
+    assert_eq!(activity.take_work(), Default::default());
 }
 
 #[test]
@@ -69,9 +60,10 @@ fn work_from_before_a_restart_makes_no_peak() {
     let activity = Activity::new(START);
     let outage = report(100 * SECOND, &[(1, 500)]);
     activity.note_minion(MinionId(1), outage, START + 10 * SECOND);
-    assert_eq!(activity.history(START + 12 * SECOND), []);
-    let history = activity.history(START + 13 * SECOND);
-    assert_eq!(history[0].minions, per_second(5));
+    assert_eq!(
+        activity.take_work().1[&MinionId(1)].rates(10 * SECOND),
+        per_second(5)
+    );
 }
 
 #[test]
@@ -101,8 +93,7 @@ fn extreme_reports_neither_overflow_nor_grow_the_record() {
     assert_eq!(activity.mount(extra, now), None);
     assert_eq!(activity.sum(sessions, now).1.len(), DIRECTORIES_MAX);
     let later = now + 60 * SECOND;
-    let peak = activity.history(later)[1].mounts;
-    assert_eq!(peak.read_bytes_per_s, u64::MAX / 10);
+    assert_eq!(activity.take_work().0.len(), SENDERS_MAX);
     assert_eq!(activity.mount(SessionId(1), later), None);
     activity.note_mount(extra, report(SECOND, &[]), later);
     assert!(activity.mount(extra, later).is_some());

@@ -8,7 +8,5 @@ mod activity_tests;
 mod latest;
 pub(crate) mod overview;
 mod record;
-mod time_series;
 
 pub use record::Activity;
-pub use time_series::Sample;

@@ -12,14 +12,10 @@ use std::time::Duration;
 /// Maximum mounts, and minions, in a reply. With the limits on texts, every reply fits in a frame.
 const LISTED_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 256;
-const PATH_BYTES_MAX: usize = 4096;
 
 /// Maximum directories in a reply, and reported ids that are checked to find them.
 const DIRECTORIES_MAX: usize = 20;
 const CANDIDATES_MAX: usize = 256;
-
-/// The time limit for finding names in large directories.
-const SEARCH_MAX: Duration = Duration::from_millis(100);
 
 /// Returns the current activity.
 pub(crate) async fn overview(activity: &Activity, minions: &Minions) -> Result<Overview, FsError> {
@@ -43,7 +39,8 @@ pub(crate) fn users(activity: &Activity, minions: &Minions) -> Result<Vec<UserLo
     Ok(activity.users(&mounts(activity, minions, now)?, now))
 }
 
-fn mounts(
+/// The open sessions.
+pub(crate) fn mounts(
     activity: &Activity,
     minions: &Minions,
     now: Duration,
@@ -79,8 +76,8 @@ async fn directories(
     reported.retain(|(inode, _)| minions.reader.parent(*inode).is_ok());
     reported.truncate(DIRECTORIES_MAX);
     let inodes = reported.iter().map(|(inode, _)| *inode).collect();
-    let mut paths = paths::of_directories_within(minions, inodes, SEARCH_MAX).await?;
-    paths.retain(|_, path| path.len() <= PATH_BYTES_MAX);
+    let mut paths = paths::of_directories_within(minions, inodes, paths::SEARCH_MAX).await?;
+    paths.retain(|_, path| path.len() <= paths::PATH_BYTES_MAX);
     let named = |(directory, rates)| DirectoryLoad {
         directory,
         path: paths.remove(&directory),

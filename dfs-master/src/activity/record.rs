@@ -1,9 +1,6 @@
-//! Accepts reports, and answers queries by mount, by minion, by directory and by time.
+//! Accepts reports, and answers queries by mount, by minion and by directory.
 
-use super::{
-    latest::Latest,
-    time_series::{self, History, Sample},
-};
+use super::latest::{Latest, SENDERS_MAX};
 use dfs_proto::{
     activity::{
         ActivityReport, DIRECTORIES_MAX, Load, MountLoad, Rates, SPAN_MIN, USERS_MAX, UserLoad,
@@ -13,15 +10,17 @@ use dfs_proto::{
     id::{InodeId, MinionId, SessionId},
 };
 use parking_lot::Mutex;
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, mem, time::Duration};
 
 /// Reports are scaled to this span before they are summed. It is long so that rounding is harmless.
 const COMMON_SPAN: Duration = Duration::from_secs(1000);
 
+/// The charts count only this end of a longer report, so that the work of an outage makes no peak.
+const RECENT: Duration = Duration::from_secs(10);
+
 /// The activity during one leadership.
 pub struct Activity {
     since: Duration,
-    /// Locked before `minions`.
     mounts: Mutex<Senders<SessionId>>,
     minions: Mutex<Senders<MinionId>>,
     users: Mutex<Latest<SessionId, Users>>,
@@ -30,20 +29,24 @@ pub struct Activity {
 /// The record of one kind of sender.
 struct Senders<Sender> {
     latest: Latest<Sender>,
-    history: History,
+    /// The work since the last sample of the charts.
+    unsampled: BTreeMap<Sender, Work>,
 }
 
 impl<Sender: Ord + Copy> Senders<Sender> {
     fn new() -> Self {
         Senders {
             latest: Latest::default(),
-            history: History::default(),
+            unsampled: BTreeMap::new(),
         }
     }
 
     fn note(&mut self, sender: Sender, mut report: ActivityReport, uptime: Duration) {
         if report.span >= SPAN_MIN {
-            self.history.add(report.work, report.span, uptime);
+            if self.unsampled.len() < SENDERS_MAX || self.unsampled.contains_key(&sender) {
+                let recent = report.work.scaled(report.span, report.span.min(RECENT));
+                *self.unsampled.entry(sender).or_default() += recent;
+            }
             report.directories.truncate(DIRECTORIES_MAX);
             report.directories.shrink_to_fit();
             self.latest.insert(sender, report.span, report, uptime);
@@ -147,10 +150,10 @@ impl Activity {
         (total.rates(COMMON_SPAN), directories)
     }
 
-    /// The last hour of this leadership without gaps, oldest first.
-    pub fn history(&self, now: Duration) -> Vec<Sample> {
-        let (mounts, minions) = (self.mounts.lock(), self.minions.lock());
-        time_series::samples(&mounts.history, &minions.history, self.uptime(now))
+    /// Returns the work of each mount and each minion since the previous call.
+    pub fn take_work(&self) -> (BTreeMap<SessionId, Work>, BTreeMap<MinionId, Work>) {
+        let mounts = mem::take(&mut self.mounts.lock().unsampled);
+        (mounts, mem::take(&mut self.minions.lock().unsampled))
     }
 
     fn uptime(&self, now: Duration) -> Duration {

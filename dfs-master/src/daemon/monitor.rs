@@ -17,7 +17,7 @@ struct Monitor {
 impl Site for Monitor {
     fn measure(&self, scrape: &mut Scrape<'_>) {
         let (member, leader) = (&self.services.member, self.services.leader());
-        let condition = verdict::condition(member, leader.as_ref(), false);
+        let condition = verdict::condition(member, leader.as_ref());
         measure::member(member, scrape);
         measure::verdict(member, condition.as_ref(), scrape);
         if let Some(leader) = leader {
@@ -27,7 +27,7 @@ impl Site for Monitor {
 
     fn page(&self, path: &str) -> Option<Reply> {
         self.page
-            .serve(&self.services.member, self.services.leader().as_ref(), path)
+            .serve(&self.services.member, self.services.leader(), path)
     }
 }
 
@@ -66,12 +66,7 @@ impl Http {
         }
         if let Some(endpoint) = self.endpoint {
             let page = Page::default();
-            let monitor = Arc::new(Monitor { services, page });
-            let Monitor { services, page } = &*monitor;
-            tokio::select! {
-                _ = endpoint.serve(monitor.clone()) => {}
-                () = page.sample(&services.member, || services.leader()) => {}
-            }
+            endpoint.serve(Arc::new(Monitor { services, page })).await;
         }
     }
 
@@ -84,4 +79,9 @@ impl Http {
             self.metrics.page.get_or_init(|| url);
         }
     }
+}
+
+/// Fills the charts, which `dfs console` shows also without an endpoint.
+pub(super) async fn sample(services: Arc<Services>) {
+    crate::page::sample(&services.member, || services.leader()).await;
 }

@@ -20,6 +20,17 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
+/// The time for which a reply that only displays paths searches them in large directories.
+pub(crate) const SEARCH_MAX: Duration = Duration::from_millis(100);
+/// The longest path in such a reply. With this limit, every reply fits in a frame.
+pub(crate) const PATH_BYTES_MAX: usize = 4096;
+
+/// A path for such a reply; empty if it is unknown or too long.
+pub(crate) fn shown(path: Option<Bytes>) -> Bytes {
+    path.filter(|path| path.len() <= PATH_BYTES_MAX)
+        .unwrap_or_default()
+}
+
 /// A path of each of these inodes that has one. The search lasts as long as its caller waits.
 pub(crate) async fn of(
     leadership: &Leadership,

@@ -51,13 +51,17 @@ pub(super) fn usable(leader: &Leader, except: Option<&str>) -> BTreeMap<MinionId
     all
 }
 
-/// Tries the disks that the group's own trial omits, at most once a second. Returns whether all count.
-pub(crate) async fn for_status(leader: &Leader) -> bool {
+/// Tries the disks that the group's own trial omits, at most once a second.
+pub(crate) async fn for_status(leader: &Leader) {
     let mut tried = leader.tried.lock().await;
     if tried.is_none_or(|at| leader.now() >= at + Duration::from_secs(1)) {
         tokio::join!(try_minions(leader, None, true), try_lone_master(leader));
         *tried = Some(leader.now());
     }
+}
+
+/// Whether all minions are usable, and the disk of a lone master does not hang.
+pub(crate) fn all_count(leader: &Leader) -> bool {
     let minions = leader.minions.roster.lock().iter().count();
     usable(leader, None).len() == minions && alarm(leader).is_none()
 }

@@ -68,6 +68,11 @@ pub(crate) fn observation(observation: &Observation) -> Result<(), FsError> {
     at_most(observation.read.len(), REPORT_PAGE_MAX, "read blocks")
 }
 
+/// Checks the length of a list of disks.
+pub(crate) fn disk_count(count: usize) -> Result<(), FsError> {
+    at_most(count, DISKS_MAX, "disks")
+}
+
 /// Trims the texts and figures of a mount's report.
 pub(crate) fn mount(health: &mut MountHealth) {
     trim(&mut health.point, SESSION_TEXT_BYTES_MAX);

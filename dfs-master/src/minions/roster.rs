@@ -4,6 +4,7 @@ use super::{liveness::LivenessTimeouts, placement::Candidate};
 use dfs_proto::{
     id::{DiskId, MinionId},
     minion::{DiskNote, DiskState, DrainObstacle, Liveness, MinionEntry, Registration},
+    time::Timestamp,
 };
 use std::net::IpAddr;
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
@@ -45,6 +46,8 @@ pub struct Member {
     pub disk_drains: BTreeMap<DiskId, Option<DrainObstacle>>,
     /// The class and speed of each disk, unless its build is earlier.
     pub disk_notes: BTreeMap<DiskId, DiskNote>,
+    /// The start of each disk's last complete scrub.
+    pub scrubs: BTreeMap<DiskId, Timestamp>,
 }
 
 impl Member {
@@ -144,6 +147,7 @@ impl Roster {
             age: None,
             disk_drains: BTreeMap::new(),
             disk_notes: BTreeMap::new(),
+            scrubs: BTreeMap::new(),
             drains: self.get(minion).is_some_and(|known| known.drains),
         };
         self.members.insert(minion, member);
@@ -310,6 +314,25 @@ impl Roster {
                     *member.disk_notes.get(&disk.disk)?,
                 ))
             }));
+        }
+        all
+    }
+
+    /// Replaces the times of a minion's last scrubs.
+    pub fn note_scrubs(&mut self, minion: MinionId, disks: Vec<(DiskId, Timestamp)>) {
+        if let Some(member) = self.members.get_mut(&minion) {
+            member.scrubs = disks.into_iter().collect();
+        }
+    }
+
+    /// The start of each disk's last complete scrub, with its minion and path.
+    pub fn scrubs(&self) -> Vec<(MinionId, String, Timestamp)> {
+        let mut all = Vec::new();
+        for (minion, member) in self.iter() {
+            let scrub = |disk: &DiskState| {
+                Some((minion, disk.path.clone(), *member.scrubs.get(&disk.disk)?))
+            };
+            all.extend(member.disks.iter().filter_map(scrub));
         }
         all
     }

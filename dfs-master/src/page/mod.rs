@@ -1,20 +1,9 @@
-//! The master's read-only page for a browser.
+//! The master's part in the console: its own read-only page, and the samples behind the charts.
 //!
-//! The master renders the whole page, including its plots; the script only fetches it again.
-//! The page has no login, so it shows no file names, disk ids or session ids. maud escapes all
-//! text, and nothing in this module bypasses it.
+//! dfs-console has the views. The page has no login, so it gets no names of files or users.
 
-mod document;
-mod history;
-mod machines;
-mod masters;
-mod parts;
-mod plot;
-mod quotas;
-mod replication;
 mod routes;
-mod tables;
-mod used_space;
-mod verdict;
+mod sampler;
 
 pub use routes::Page;
+pub(crate) use sampler::sample;

@@ -1,113 +1,99 @@
-//! Maps request paths to the page and its embedded assets, limits the time spent on rendering, and
-//! samples the used space.
+//! Answers the requests for the master's page, and limits the time spent on rendering.
 
-use super::{
-    document::{document, unavailable, without_leader},
-    used_space::{STEP, Sample, UsedSpace},
-};
 use crate::{leader::Leader, members::Member, service::verdict};
-use dfs_host::{monitor::Reply, threads};
+use dfs_console::{Location, asset, render, render_failure};
+use dfs_host::{
+    monitor::Reply,
+    report::{Health, advice},
+};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
-use tokio::time::sleep;
+use tokio::runtime::Handle;
 
-/// A page is reused for this multiple of its rendering time, which grows with the open files.
-/// All viewers together then take about 5 % of one processor at most.
+/// A page is reused for this multiple of its rendering time, which grows with the cluster.
+/// The viewers of one address then take about 5 % of one processor at most.
 const REUSE_FACTOR: u32 = 20;
 /// The longest reuse, in case the master stalled while rendering.
 const REUSE_MAX: Duration = Duration::from_secs(10);
-/// The wait for the first sample of the used space, and after a failed attempt.
-const SAMPLE_RETRY: Duration = Duration::from_secs(5);
+/// The most addresses whose documents are reused.
+const CACHED_MAX: usize = 16;
 
 /// The page of one master.
 #[derive(Default)]
 pub struct Page {
-    /// The latest document, and its expiry.
-    cache: Mutex<(String, Duration)>,
-    /// Lock order: after `cache`.
-    used_space: Mutex<UsedSpace>,
+    /// The latest documents, each with its expiry.
+    cache: Mutex<Vec<(Location, String, Duration)>>,
 }
 
 impl Page {
-    /// Samples the used space until the future is dropped. `leader` returns this master's leadership.
-    pub async fn sample(&self, member: &Member, leader: impl Fn() -> Option<Arc<Leader>>) {
-        let disk = Arc::clone(&member.host.disk);
-        match threads::blocking(move || UsedSpace::load(&*disk))
-            .await
-            .flatten()
-        {
-            Ok(saved) => *self.used_space.lock() = saved,
-            Err(error) => tracing::warn!(
-                "the plot of the used space restarts, because its file is unreadable: {error}"
-            ),
-        }
-        let mut pause = SAMPLE_RETRY;
-        loop {
-            sleep(pause).await;
-            let status = verdict::status(member, leader()).await;
-            let now = member.host.clock.wall();
-            let Some(sample) = status.and_then(|status| Sample::of(&status, now)) else {
-                pause = SAMPLE_RETRY;
-                continue;
-            };
-            pause = STEP;
-            self.used_space.lock().add(sample);
-            let (all, disk) = (
-                self.used_space.lock().clone(),
-                Arc::clone(&member.host.disk),
-            );
-            // A full or broken disk has its own alarm, and the next save includes this sample.
-            if let Err(error) = threads::blocking(move || all.save(&*disk)).await.flatten() {
-                tracing::debug!("the samples of the used space are not saved: {error}");
-            }
-        }
-    }
-
-    /// Returns the resource at `path`, if there is one. Reads the tables, so it may block.
+    /// Returns the resource at a path and query, if there is one. Blocks a thread of the runtime's pool.
     pub fn serve(
         &self,
         member: &Member,
-        leader: Option<&Arc<Leader>>,
-        path: &str,
+        leader: Option<Arc<Leader>>,
+        target: &str,
     ) -> Option<Reply> {
-        let (content_type, body) = match path {
-            "/" => (
-                "text/html; charset=utf-8",
-                self.cached(|| member.now(), || render(member, leader, &self.used_space)),
-            ),
-            "/page.css" => ("text/css", include_str!("assets/page.css").to_owned()),
-            "/page.js" => ("text/javascript", include_str!("assets/page.js").to_owned()),
-            "/icon.svg" => ("image/svg+xml", include_str!("assets/icon.svg").to_owned()),
-            _ => return None,
+        let Some(location) = Location::parse(target) else {
+            return asset(target);
         };
-        Some(Reply { content_type, body })
+        let fresh = || document(member, leader, &location);
+        Some(Reply::html(self.cached(&location, || member.now(), fresh)))
     }
 
-    fn cached(&self, now: impl Fn() -> Duration, render: impl FnOnce() -> String) -> String {
-        let (document, expiry) = &mut *self.cache.lock();
-        let start = now();
-        if start >= *expiry {
-            *document = render();
-            let end = now();
-            *expiry = end + ((end - start) * REUSE_FACTOR).min(REUSE_MAX);
+    fn cached(
+        &self,
+        location: &Location,
+        now: impl Fn() -> Duration,
+        render: impl FnOnce() -> String,
+    ) -> String {
+        let (mut cache, start) = (self.cache.lock(), now());
+        cache.retain(|(.., expiry)| start < *expiry);
+        if let Some((_, document, _)) = cache.iter().find(|(known, ..)| known == location) {
+            return document.clone();
         }
-        document.clone()
+        let (document, end) = (render(), now());
+        let expiry = end + ((end - start) * REUSE_FACTOR).min(REUSE_MAX);
+        cache.insert(0, (location.clone(), document.clone(), expiry));
+        cache.truncate(CACHED_MAX);
+        document
     }
 }
 
-fn render(member: &Member, leader: Option<&Arc<Leader>>, used_space: &Mutex<UsedSpace>) -> String {
-    let used_space = used_space.lock().clone();
-    let page = match verdict::condition(member, leader, true) {
-        Some(Ok(condition)) => document(
-            &condition,
-            member,
-            leader.map(|leader| &**leader),
-            &used_space,
+fn document(member: &Member, leader: Option<Arc<Leader>>, location: &Location) -> String {
+    let answer = Handle::current().block_on(verdict::facts(member, leader, location.wanted()));
+    let (now, group) = (member.host.clock.wall(), member.status());
+    let (health, sentence, next_step) = match (answer, group.leader()) {
+        (Some(Ok(mut facts)), _) => {
+            facts.conceal_names();
+            facts.now.get_or_insert(now);
+            return render(location, &facts, None);
+        }
+        (Some(Err(error)), _) => (
+            Health::Failing,
+            format!("failing: the master cannot read its state: {error}."),
+            format!(
+                "Check the master's disk, and see {}.",
+                advice::log("master")
+            ),
         ),
-        Some(Err(error)) => unavailable(&error, member.host.clock.wall()),
-        None => without_leader(member),
+        (None, Some(leader)) => (
+            Health::Weakened,
+            format!(
+                "This master follows {}, but gets no verdict from it.",
+                group.name(leader)
+            ),
+            "The leader is busy, or runs an earlier build. Run `dfs status`.".to_owned(),
+        ),
+        (None, None) => (
+            Health::Failing,
+            format!("failing: no master leads; {}.", group.margin()),
+            member.findings().first().map_or(
+                format!("Start the silent masters with {}.", advice::start("master")),
+                |one| format!("{} {}", one.what, one.remedy),
+            ),
+        ),
     };
-    page.into_string()
+    render_failure(location, (health, &sentence, &next_step), &group, now)
 }
 
 #[cfg(test)]
@@ -121,7 +107,11 @@ mod tests {
         let ask = |at_ms: u64, cost_ms: u64| {
             let clock = Cell::new(at_ms);
             let render = || clock.replace(at_ms + cost_ms).to_string();
-            page.cached(|| Duration::from_millis(clock.get()), render)
+            page.cached(
+                &Location::default(),
+                || Duration::from_millis(clock.get()),
+                render,
+            )
         };
         assert_eq!(ask(0, 100), "0");
         assert_eq!(ask(2000, 100), "0");

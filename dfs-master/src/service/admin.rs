@@ -1,10 +1,9 @@
 //! The master's admin RPC service, called by the `dfs` command.
 
-use super::overview::AdminService;
+use super::{facts::TRIAL_AGE_MAX, overview::AdminService};
 use crate::machines::{self, absence, mounts};
 use crate::paged;
 use crate::{
-    activity::overview,
     fsck::{blocks, tables},
     leadership::paths,
     members,
@@ -18,8 +17,9 @@ use bytes::Bytes;
 use dfs_meta::machines::{MachinesChange, events};
 use dfs_meta::{command::BackupChange, history::space::SpaceChange};
 use dfs_proto::service::{
-    BackupSpace, ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fleet,
-    Hindrances, Holders, LastCopies, Leave, LossCursor, LostFiles, Occupancy, QuotaRule, Removals,
+    BackupSpace, ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fact,
+    Facts, Fleet, Hindrances, Holders, LastCopies, Leave, LossCursor, LostFiles, Occupancy,
+    QuotaRule, Removals, Wanted,
 };
 use dfs_proto::{
     activity::{Overview, UserLoad},
@@ -28,6 +28,7 @@ use dfs_proto::{
     error::FsError,
     id::{BlockId, InodeId, MinionId},
     log::{BackupPart, StreamSpot},
+    minion::DiskNote,
     name::Name,
     service::{
         Admin, Asker, BlockRecord, CauseSpace, DiffPage, DiffRequest, DirectorySpace, Erased,
@@ -39,44 +40,80 @@ use dfs_proto::{
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
 };
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tarpc::context::Context;
 
 /// The group `nogroup`.
 const NO_GROUP: u32 = 65534;
 
 impl Admin for AdminService {
+    async fn facts(self, _: Context, wanted: Wanted) -> Result<Facts, FsError> {
+        self.answer(&wanted).await
+    }
+
+    // Released commands and mounts ask for single facts with the following calls.
+
     async fn status(self, _: Context) -> Result<Status, FsError> {
         self.report()
     }
 
+    async fn condition(self, _: Context, lists_sessions: bool) -> Result<Condition, FsError> {
+        match lists_sessions {
+            true => self.assess(true),
+            false => self.one(Fact::Condition, |all| all.condition).await,
+        }
+    }
+
     async fn masters(self, _: Context) -> Result<GroupStatus, FsError> {
-        Ok(self.leader.member.status())
+        self.one(Fact::Masters, |all| all.masters).await
     }
 
     async fn masters_behind(self, _: Context) -> Result<Vec<(u32, String)>, FsError> {
-        // Commands poll this call.
-        self.leader.member.try_disks(Duration::from_secs(1)).await;
-        let all = self.leader.member.status().masters.into_iter();
-        Ok(all
-            .filter_map(|one| Some((one.member, one.behind?)))
-            .collect())
+        self.leader.member.try_disks(TRIAL_AGE_MAX).await;
+        self.one(Fact::MastersBehind, |all| all.masters_behind)
+            .await
     }
 
-    async fn disk_notes(
-        self,
-        _: Context,
-    ) -> Result<Vec<(MinionId, String, dfs_proto::minion::DiskNote)>, FsError> {
-        Ok(self.leader.minions.roster.lock().disk_notes())
+    async fn disk_notes(self, _: Context) -> Result<Vec<(MinionId, String, DiskNote)>, FsError> {
+        self.one(Fact::DiskNotes, |all| all.disk_notes).await
     }
 
     async fn occupancy(self, _: Context) -> Result<Occupancy, FsError> {
-        let all_count = machines::trials::for_status(&self.leader).await;
-        quotas::occupancy(&self.leader.space, all_count).await
+        machines::trials::for_status(&self.leader).await;
+        self.one(Fact::Occupancy, |all| all.occupancy).await
     }
+
+    async fn activity(self, _: Context) -> Result<Overview, FsError> {
+        self.one(Fact::Activity, |all| all.activity).await
+    }
+
+    async fn users(self, _: Context) -> Result<Vec<UserLoad>, FsError> {
+        self.one(Fact::Users, |all| all.users).await
+    }
+
+    async fn snapshots(self, _: Context) -> Result<Snapshots, FsError> {
+        self.one(Fact::Snapshots, |all| all.snapshots).await
+    }
+
+    async fn snapshot_space(self, _: Context) -> Result<SnapshotSpace, FsError> {
+        self.one(Fact::SnapshotSpace, |all| all.snapshot_space)
+            .await
+    }
+
+    async fn evictions(self, _: Context) -> Result<Vec<Eviction>, FsError> {
+        self.one(Fact::Evictions, |all| all.evictions).await
+    }
+
+    async fn backup_space(self, _: Context) -> Result<Option<BackupSpace>, FsError> {
+        self.one(Fact::Backup, |all| Some(all.backup)).await
+    }
+
+    async fn offsite_progress(self, _: Context) -> Result<Option<OffsiteProgress>, FsError> {
+        self.one(Fact::OffsiteProgress, |all| Some(all.offsite_progress))
+            .await
+    }
+
+    // The other calls change the cluster, or ask about its files.
 
     async fn lead(self, _: Context, member: u32) -> Result<(), FsError> {
         members::hand_over(&self.leader, member).await
@@ -84,14 +121,6 @@ impl Admin for AdminService {
 
     async fn remove_master(self, _: Context, member: u32) -> Result<(), FsError> {
         members::remove(&self.leader, member).await
-    }
-
-    async fn activity(self, _: Context) -> Result<Overview, FsError> {
-        overview::overview(&self.leader.activity, &self.leader.minions).await
-    }
-
-    async fn users(self, _: Context) -> Result<Vec<UserLoad>, FsError> {
-        overview::users(&self.leader.activity, &self.leader.minions)
     }
 
     async fn holders(self, _: Context, inode: InodeId, detailed: bool) -> Result<Holders, FsError> {
@@ -226,10 +255,6 @@ impl Admin for AdminService {
         limit: u32,
     ) -> Result<Vec<PolicyStatus>, FsError> {
         policies::page(&self.leader.repair, after, limit).await
-    }
-
-    async fn snapshots(self, _: Context) -> Result<Snapshots, FsError> {
-        self.leader.snapshots.snapshots()
     }
 
     async fn take_snapshot(self, _: Context) -> Result<(), FsError> {
@@ -383,10 +408,6 @@ impl Admin for AdminService {
         offsite::details(&self.leader.snapshots)
     }
 
-    async fn offsite_progress(self, _: Context) -> Result<Option<OffsiteProgress>, FsError> {
-        offsite::progress(&self.leader.snapshots)
-    }
-
     async fn forget(self, _: Context, subject: Subject) -> Result<(u64, u64), FsError> {
         requests::forget_subject(Arc::clone(&self.leader.snapshots), subject).await
     }
@@ -473,18 +494,6 @@ impl Admin for AdminService {
         stream::change_backups(&self.leader.standby, BackupChange::Stored(number)).await
     }
 
-    async fn backup_space(self, _: Context) -> Result<Option<BackupSpace>, FsError> {
-        self.leader.snapshots.backup_space()
-    }
-
-    async fn snapshot_space(self, _: Context) -> Result<SnapshotSpace, FsError> {
-        self.leader.snapshots.snapshot_space()
-    }
-
-    async fn evictions(self, _: Context) -> Result<Vec<Eviction>, FsError> {
-        Ok(self.leader.snapshots.snapshot_space_row()?.evictions)
-    }
-
     async fn snapshot_directories(self, _: Context) -> Result<Vec<DirectorySpace>, FsError> {
         usage::directories(&self.leader.snapshots).await
     }
@@ -544,14 +553,6 @@ impl Admin for AdminService {
         self.leader
             .change_machines(MachinesChange::Backup(within))
             .await
-    }
-
-    async fn condition(self, _: Context, lists_sessions: bool) -> Result<Condition, FsError> {
-        // A follower asks in this way for its page and metrics.
-        self.leader
-            .is_viewed
-            .fetch_or(!lists_sessions, Ordering::Relaxed);
-        self.assess(lists_sessions)
     }
 
     async fn last_copies(

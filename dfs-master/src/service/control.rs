@@ -13,13 +13,14 @@ use dfs_proto::{
     block::ReplicaState,
     cold::{StripeNews, StripePlan},
     error::FsError,
-    id::{BlockId, MinionId},
+    id::{BlockId, DiskId, MinionId},
     log::{StandbyReply, StandbyRequest},
     minion::{
         BlockSources, Description, Finished, Heartbeat, HeartbeatAnswer, Observation, Order,
         Registered, Registration, Report,
     },
     service::Control,
+    time::Timestamp,
 };
 use parking_lot::Mutex;
 use std::net::{IpAddr, SocketAddr};
@@ -297,6 +298,17 @@ impl Control for ControlService {
             .lock()
             .note_reads(observation.read, leader.now());
         self.end_blocks(minion, observation.open)
+    }
+
+    async fn scrubbed(
+        self,
+        _: Context,
+        minion: MinionId,
+        disks: Vec<(DiskId, Timestamp)>,
+    ) -> Result<(), FsError> {
+        limits::disk_count(disks.len())?;
+        self.leader.minions.roster.lock().note_scrubs(minion, disks);
+        Ok(())
     }
 
     async fn stripe(

@@ -7,6 +7,7 @@ mod caller;
 mod change;
 mod control;
 mod events;
+mod facts;
 mod hot;
 mod late;
 mod listing;

@@ -96,7 +96,7 @@ impl AdminService {
         status.collect()
     }
 
-    fn sessions(&self, now: Duration) -> Result<Vec<SessionStatus>, FsError> {
+    pub(super) fn sessions(&self, now: Duration) -> Result<Vec<SessionStatus>, FsError> {
         let rows = self.leader.reader.sessions(SessionId(0), SESSIONS_MAX)?;
         let mut sessions = Vec::with_capacity(rows.len());
         for (session, row) in rows.into_iter().filter(|(_, row)| !row.ended) {

@@ -4,8 +4,10 @@ use super::overview::AdminService;
 use crate::{leader::Leader, members::Member};
 use dfs_proto::{
     error::FsError,
-    service::{AdminClient, Condition, Status},
-    wire::{Client, Greeting, Revised, ServiceKind, UPKEEP_REVISION, dial_as, within},
+    service::{AdminClient, Condition, Facts, Wanted},
+    wire::{
+        Client, FACTS_REVISION, Greeting, Revised, ServiceKind, UPKEEP_REVISION, dial_as, within,
+    },
 };
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -20,38 +22,58 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) fn condition(
     member: &Member,
     leader: Option<&Arc<Leader>>,
-    lists_sessions: bool,
 ) -> Option<Result<Condition, FsError>> {
     match leader.cloned() {
         Some(leader) => {
             leader.is_viewed.store(true, Ordering::Relaxed);
-            Some(AdminService { leader }.assess(lists_sessions))
+            Some(AdminService { leader }.assess(false))
         }
-        None => Handle::current().block_on(fetch(member, true)).map(Ok),
+        None => Handle::current()
+            .block_on(async { fetch(&dial(member).await?).await })
+            .map(Ok),
     }
 }
 
-/// The status, or `None` if no leader of this revision provides it.
-pub(crate) async fn status(member: &Member, leader: Option<Arc<Leader>>) -> Option<Status> {
-    match leader {
-        Some(leader) => AdminService { leader }.overview().ok(),
-        None => Some(fetch(member, false).await?.status),
+/// The facts, or `None` if no leader answers. A leader of an earlier build yields only the condition.
+pub(crate) async fn facts(
+    member: &Member,
+    leader: Option<Arc<Leader>>,
+    wanted: Wanted,
+) -> Option<Result<Facts, FsError>> {
+    if let Some(leader) = leader {
+        return Some(AdminService { leader }.answer(&wanted).await);
     }
+    let link = dial(member).await?;
+    if link.revision >= FACTS_REVISION {
+        return link
+            .client
+            .facts(within(TIMEOUT), wanted)
+            .await
+            .ok()?
+            .ok()
+            .map(Ok);
+    }
+    let condition = Some(fetch(&link).await?);
+    Some(Ok(Facts {
+        condition,
+        masters: Some(member.status()),
+        ..Facts::default()
+    }))
 }
 
-/// The leader takes a question without the sessions for a viewer's, and tries the disks.
-async fn fetch(member: &Member, is_viewed: bool) -> Option<Condition> {
+/// A link to the leader that this master follows.
+pub(crate) async fn dial(member: &Member) -> Option<Revised<AdminClient>> {
     let greeting = Greeting {
         service: ServiceKind::Admin,
         filesystem: Some(member.host.filesystem),
     };
     let address = member.onward()?.parse().ok()?;
     let dialed = dial_as(&member.secrets.keyring, &address, &greeting, TIMEOUT).await;
-    let link: Revised<AdminClient> = Revised::over(dialed.ok()?.link);
-    let client = (link.revision >= UPKEEP_REVISION).then_some(link.client)?;
-    client
-        .condition(within(TIMEOUT), !is_viewed)
-        .await
-        .ok()?
-        .ok()
+    Some(Revised::over(dialed.ok()?.link))
+}
+
+/// The leader takes a question without the sessions for a viewer's, and tries the disks.
+async fn fetch(link: &Revised<AdminClient>) -> Option<Condition> {
+    let client = (link.revision >= UPKEEP_REVISION).then_some(&link.client)?;
+    client.condition(within(TIMEOUT), false).await.ok()?.ok()
 }

@@ -1,4 +1,4 @@
-//! Finds the machines that lock a file or hold it open, for `dfs why`.
+//! Finds the machines that lock a file or hold it open, for `dfs why` and the console.
 //!
 //! Unlike a lock request, the inquiry takes no lock or lease from a silent session.
 
@@ -15,16 +15,62 @@ use dfs_meta::{
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
-    service::Holders,
+    service::{Holders, LockWait},
     session::LockKind,
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::timeout;
 
 /// The wait for delegated locks. After it, the reply is marked as unconfirmed.
 const SHARE_WAIT: Duration = Duration::from_secs(5);
 /// The open inodes that one view of the tables examines.
 const STEP_INODES: usize = 1024;
+
+/// The most files in a list of waits, and the most waiters or holders of each.
+const LISTED_MAX: usize = 20;
+
+/// The files with the oldest waiting requests, without their paths.
+pub(crate) async fn waits(sessions: &Sessions) -> Result<Vec<(InodeId, LockWait)>, FsError> {
+    let mut queues: Vec<(InodeId, u64, Vec<_>)> = Vec::new();
+    for one in sessions.wait_queues.lock().all() {
+        let (waiter, has_room) = ((one.owner.session, one.wish.pid), queues.len() < LISTED_MAX);
+        match queues.iter_mut().find(|(inode, ..)| *inode == one.inode) {
+            Some((_, count, first)) => {
+                *count += 1;
+                first.extend((first.len() < LISTED_MAX).then_some(waiter));
+            }
+            None => queues.extend(has_room.then(|| (one.inode, 1, vec![waiter]))),
+        }
+    }
+    if queues.is_empty() {
+        return Ok(Vec::new());
+    }
+    let describe = move |reader: &Reader| {
+        let rows = BTreeMap::from_iter(reader.sessions(SessionId(0), usize::MAX)?);
+        let named = |(session, pid)| Some((rows.get(&session)?.host.clone(), pid));
+        let described = queues.into_iter().map(|(inode, count, first)| {
+            let locks = reader.locks(inode)?;
+            let holders =
+                BTreeSet::from_iter(locks.iter().map(|lock| (lock.owner.session, lock.pid)));
+            let wait = LockWait {
+                count,
+                waiters: first.into_iter().filter_map(named).collect(),
+                holders: holders
+                    .into_iter()
+                    .filter_map(named)
+                    .take(LISTED_MAX)
+                    .collect(),
+                ..LockWait::default()
+            };
+            Ok((inode, wait))
+        });
+        described.collect()
+    };
+    paged::aside(&sessions.reader, describe).await?
+}
 
 /// Returns the holders of an inode, or only the flags.
 pub(crate) async fn holders(

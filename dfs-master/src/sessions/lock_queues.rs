@@ -98,6 +98,11 @@ impl WaitQueues {
         *self.attempts.entry(inode).or_default() += 1;
     }
 
+    /// All waiting requests, oldest first.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Waiting> {
+        self.waiting.values()
+    }
+
     /// Ends a lock attempt.
     pub fn tried(&mut self, inode: InodeId) {
         if let Some(attempts) = self.attempts.get_mut(&inode) {

@@ -13,7 +13,7 @@ use dfs_proto::{
     service::{Occupancy, QUOTAS_PER_ANSWER_MAX, QuotaOrigin, QuotaRule, QuotaStatus},
     view::Limits,
 };
-use std::cmp::Reverse;
+use std::{cmp::Reverse, time::Duration};
 
 /// The rows that one view of the tables reads.
 const ROWS_PER_READ: usize = 1000;
@@ -155,7 +155,7 @@ pub(crate) async fn rules(space: &SpaceState, after: InodeId) -> Result<Vec<Quot
 /// The quotas that an inode is counted in, the nearest first.
 pub(crate) async fn of(space: &SpaceState, inode: InodeId) -> Result<Vec<QuotaStatus>, FsError> {
     let quotas = space.scan(move |reader| reader.quotas_of(inode)).await?;
-    described(space, quotas).await
+    described(space, quotas, Duration::MAX).await
 }
 
 /// A page of all quotas.
@@ -169,15 +169,29 @@ pub(crate) async fn page(
     let quotas = space
         .scan(move |reader| reader.quotas(after, limit))
         .await?;
-    described(space, quotas).await
+    described(space, quotas, Duration::MAX).await
+}
+
+/// The fullest quotas, for display.
+pub(crate) async fn fullest_described(space: &SpaceState) -> Result<Vec<QuotaStatus>, FsError> {
+    let mut all = space
+        .scan(|reader| fullest(|after, limit| reader.quotas(after, limit)))
+        .await?;
+    all.truncate(QUOTAS_PER_ANSWER_MAX as usize);
+    let mut all = described(space, all, paths::SEARCH_MAX).await?;
+    for one in &mut all {
+        one.path = paths::shown(Some(one.path.clone()));
+    }
+    Ok(all)
 }
 
 async fn described(
     space: &SpaceState,
-    quotas: Vec<(InodeId, QuotaRow)>,
+    quotas: Quotas,
+    search: Duration,
 ) -> Result<Vec<QuotaStatus>, FsError> {
     let directories = quotas.iter().map(|(directory, _)| *directory);
-    let paths = paths::of_directories(space, directories.collect()).await?;
+    let paths = paths::of_directories_within(space, directories.collect(), search).await?;
     let status = quotas.into_iter().map(|(directory, row)| QuotaStatus {
         directory,
         path: paths.get(&directory).cloned().unwrap_or_default(),
@@ -187,4 +201,34 @@ async fn described(
         counting: row.counted.uncounted > 0,
     });
     Ok(status.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fullest_of_thousands_of_quotas_come_first_by_either_limit() {
+        let quota = |number: u64| {
+            let mut row = QuotaRow::default();
+            (row.counted.bytes, row.counted.inodes) = (number, 5);
+            (row.limits.bytes, row.limits.inodes) = match number {
+                7 => (Some(0), None),
+                1500 => (Some(10_000), Some(5)),
+                2500 => (None, None),
+                _ => (Some(10_000), None),
+            };
+            (InodeId(number), row)
+        };
+        let read = |after: InodeId, limit: usize| -> Result<Quotas, FsError> {
+            Ok((after.0 + 1..=2500).take(limit).map(quota).collect())
+        };
+        let order = fullest(read)
+            .unwrap()
+            .into_iter()
+            .take(10)
+            .map(|(one, _)| one.0);
+        let expected = [7, 1500].into_iter().chain((2492..2500).rev());
+        assert_eq!(Vec::from_iter(order), Vec::from_iter(expected));
+    }
 }

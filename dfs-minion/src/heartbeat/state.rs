@@ -4,6 +4,7 @@ use crate::store::{Drive, Store};
 use dfs_proto::{
     id::{BlockId, DiskId},
     minion::{Description, DiskNote, DiskState, Observation, REPORT_PAGE_MAX, Registered},
+    time::Timestamp,
 };
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -21,9 +22,19 @@ const READS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Observer {
     notes: Vec<(DiskId, DiskNote)>,
     reads_sent: Option<Instant>,
+    scrubs: Vec<(DiskId, Timestamp)>,
 }
 
 impl Observer {
+    /// The times of the last scrubs, if they have changed.
+    pub(super) fn scrubs(&mut self, store: &Store) -> Option<Vec<(DiskId, Timestamp)>> {
+        let scrubs = Vec::from_iter(store.drives().iter().filter_map(|drive| {
+            let seconds = i64::try_from(drive.scrubbed_unix_s.load(Ordering::Relaxed)).ok()?;
+            (seconds > 0).then_some((drive.id, Timestamp { seconds, nanos: 0 }))
+        }));
+        (std::mem::replace(&mut self.scrubs, scrubs.clone()) != scrubs).then_some(scrubs)
+    }
+
     /// The news for the master, if there are any.
     pub(super) fn due(&mut self, store: &Store, registered: &Registered) -> Option<Observation> {
         let mut drives = store.drives();

@@ -13,10 +13,10 @@ const NAME: &str = "scrubbed";
 const DAMAGED_MAX: usize = 4096;
 
 /// Maximum file size.
-const BYTES_MAX: usize = 43 + DAMAGED_MAX * 17;
+const BYTES_MAX: usize = 47 + DAMAGED_MAX * 17;
 
 /// The first line is the time, in seconds since 1970; each line after it is a block, in hexadecimal.
-/// An unfinished pass adds the line `after BLOCK`.
+/// An unfinished pass adds the line `after BLOCK`, and a disk without a complete pass the line `new`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     /// The start of the last complete pass.
@@ -24,6 +24,8 @@ pub(super) struct Mark {
     pub(super) damaged: Vec<BlockId>,
     /// The last block of the running pass.
     pub(super) after: Option<BlockId>,
+    /// Whether no pass has ended yet. `upto` is then the disk's first use.
+    pub(super) is_new: bool,
 }
 
 impl Mark {
@@ -45,6 +47,7 @@ impl Mark {
             after: after.and_then(|id| u64::from_str_radix(id, 16).ok().map(BlockId)),
             upto: Duration::from_secs(time.parse().ok()?),
             damaged: damaged.collect(),
+            is_new: blocks.lines().any(|line| line == "new"),
         })
     }
 
@@ -59,6 +62,7 @@ impl Mark {
             writeln!(text, "{:016x}", block.0).expect("writing to a String cannot fail");
         }
         text.extend(self.after.map(|block| format!("after {:016x}\n", block.0)));
+        text.extend(self.is_new.then_some("new\n"));
         file.write_at(&[text.as_bytes()], 0)?;
         file.set_len(text.len() as u64)
     }
@@ -77,6 +81,7 @@ mod tests {
             let mut mark = Mark {
                 upto: Duration::from_secs(seconds),
                 after: (seconds > 7).then_some(BlockId(seconds)),
+                is_new: seconds < 9,
                 damaged: (0..damaged).map(|n| BlockId(n << 40 | 0xf)).collect(),
             };
             mark.write(&*disk).expect("written");

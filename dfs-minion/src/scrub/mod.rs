@@ -79,6 +79,7 @@ impl Scrubber {
                 upto: self.now(),
                 damaged: Vec::new(),
                 after: None,
+                is_new: true,
             }),
             scrubber: self,
             drive,
@@ -96,6 +97,15 @@ impl Scrubber {
             let (now, period) = (scrub.scrubber.now(), scrub.scrubber.period);
             // A clock that was set back must not suspend the scrub.
             scrub.mark.upto = scrub.mark.upto.min(now);
+            let scrubbed = if scrub.mark.is_new {
+                0
+            } else {
+                scrub.mark.upto.as_secs()
+            };
+            scrub
+                .drive
+                .scrubbed_unix_s
+                .store(scrubbed, Ordering::Relaxed);
             let due = last_start(scrub.drive.id, now, period);
             if due > scrub.mark.upto || scrub.mark.after.is_some() {
                 scrub.pass(due).await;
@@ -134,7 +144,7 @@ impl DiskScrub {
             }
         }
         self.set_late(Duration::ZERO);
-        (self.mark.upto, self.mark.after) = (began, None);
+        (self.mark.upto, self.mark.after, self.mark.is_new) = (began, None, false);
         self.save().await;
     }
 

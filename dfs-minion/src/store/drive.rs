@@ -70,6 +70,8 @@ pub(crate) struct Drive {
     pub(super) credit: AtomicI64,
     /// The milliseconds by which its scrub is behind schedule.
     pub(crate) scrub_late_ms: AtomicU64,
+    /// The start of its last complete scrub, or 0.
+    pub(crate) scrubbed_unix_s: AtomicU64,
     is_rotational: bool,
     is_fast: AtomicBool,
     is_starting: AtomicBool,
@@ -185,6 +187,7 @@ impl Drive {
             sealed: Mutex::new(SealedList::new(id, Arc::clone(&disk))),
             credit: AtomicI64::new(0),
             scrub_late_ms: AtomicU64::new(0),
+            scrubbed_unix_s: AtomicU64::new(0),
             is_rotational,
             is_fast: AtomicBool::new(stated_fast(&*disk).unwrap_or(!is_rotational)),
             is_starting: AtomicBool::new(false),

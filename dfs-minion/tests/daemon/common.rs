@@ -94,6 +94,15 @@ impl Control for Master {
         Ok(None)
     }
 
+    async fn scrubbed(
+        self,
+        _: Context,
+        _: MinionId,
+        _: Vec<(dfs_proto::id::DiskId, dfs_proto::time::Timestamp)>,
+    ) -> Result<(), FsError> {
+        Ok(())
+    }
+
     async fn observe(self, _: Context, _: dfs_proto::minion::Observation) -> Result<(), FsError> {
         Ok(())
     }

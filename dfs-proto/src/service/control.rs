@@ -3,12 +3,13 @@
 use crate::{
     cold::{StripeNews, StripePlan},
     error::FsError,
-    id::{BlockId, MinionId},
+    id::{BlockId, DiskId, MinionId},
     log::{StandbyReply, StandbyRequest},
     minion::{
         BlockSources, Description, Heartbeat, HeartbeatAnswer, Observation, Registered,
         Registration, Report,
     },
+    time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -55,4 +56,8 @@ pub trait Control {
         minion: MinionId,
         block: BlockId,
     ) -> Result<Option<BlockSources>, FsError>;
+
+    /// The start of each disk's last complete scrub. Follows each registration and each scrub. Needs
+    /// revision 19.
+    async fn scrubbed(minion: MinionId, disks: Vec<(DiskId, Timestamp)>) -> Result<(), FsError>;
 }

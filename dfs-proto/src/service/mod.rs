@@ -8,6 +8,7 @@ mod condition;
 mod consensus;
 mod control;
 mod diff;
+mod facts;
 mod history;
 mod holders;
 mod identity;
@@ -18,17 +19,15 @@ mod master;
 mod minion;
 mod offsite;
 mod past;
+mod rules;
 mod space;
 mod status;
 mod trust;
 mod usage;
 mod user;
 
+pub use admin::INODES_PER_QUESTION_MAX;
 pub use admin::{Admin, AdminClient, AdminRequest, AdminResponse};
-pub use admin::{
-    INODES_PER_QUESTION_MAX, Occupancy, POLICIES_PER_ANSWER_MAX, PolicyStatus,
-    QUOTAS_PER_ANSWER_MAX, QuotaOrigin, QuotaRule, QuotaStatus,
-};
 pub use alarm::{Alarm, AlarmLabel};
 pub use check::{
     BLOCKS_PER_ANSWER_MAX, BlockRecord, GAPS_PER_QUESTION_MAX, LossCursor, LostFile, LostFiles,
@@ -44,6 +43,7 @@ pub use consensus::{
 };
 pub use control::{Control, ControlClient, ControlRequest, ControlResponse};
 pub use diff::{DiffPage, DiffRequest, DiffSide, Difference, DifferenceKind};
+pub use facts::{Clearance, Fact, Facts, LockWait, Wanted};
 pub use history::{
     Asker, Forgotten, Listed, NotARetention, PastEntries, PastEntry, RETAINED_MAX, Removals,
     Retention, Snapshots, Subject, UndoAnswer, UndoNotes, UndoRefusal, UndoReport, UndoRequest,
@@ -74,6 +74,10 @@ pub use offsite::{
 pub use past::{
     Erased, Erasing, NAME_CACHED, NAMED_MAX, NamedSnapshot, NamedSnapshots, PINNED_MAX, PastAnswer,
     PastDirectory, PastName, PastQuery, PastRequest,
+};
+pub use rules::{
+    Occupancy, POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX, QuotaOrigin,
+    QuotaRule, QuotaStatus,
 };
 pub use space::{BackupSpace, CauseSpace, DirectorySpace, Eviction, EvictionCause, SnapshotSpace};
 pub use status::{MinionStatus, RepairProgress, SessionStatus, Status};

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
-const REVISION: u8 = 18;
+const REVISION: u8 = 19;
 /// The first revision with the services and calls for several masters.
 pub const GROUP_REVISION: u8 = 2;
 /// The first revision with acquisitions.
@@ -80,6 +80,8 @@ pub const PREVIEW_REVISION: u8 = 17;
 /// The first revision in which a session gives up write leases ahead of its acknowledgements, and creates
 /// a file beside a batch.
 pub const AHEAD_REVISION: u8 = 18;
+/// The first revision with named facts, and with the times of scrubs.
+pub const FACTS_REVISION: u8 = 19;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

@@ -3,45 +3,26 @@
 //! A recall does not wait for a directory that a local change holds: that change may be waiting for the
 //! recalling one. It does wait for a lookup, whose reply needs no other mount's invalidation (L3).
 
-use super::{Invalidator, Shared};
+use super::{
+    Invalidator, Shared,
+    jobs::{Job, NAME_WAIT},
+};
 use crate::forget::{
     call::Sender,
     expiries::{self, Wait},
     queue::Queue,
 };
 use dfs_proto::{id::InodeId, name::Name};
-use parking_lot::{Condvar, Mutex};
 use std::{sync::Arc, thread, time::Duration};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum time that a lock of the kernel may block the invalidation of a few names, and of all names.
-/// Its holder is then a lookup that waits for a failed machine, which must not delay a third one.
-pub(super) const NAME_WAIT: Duration = Duration::from_secs(1);
-pub(super) const NAMES_WAIT: Duration = Duration::from_secs(5);
-
-/// The same while this mount changes another directory or a file. A rename, link or removal that waits
-/// for that one's lock holds its own directory without a request.
+/// Replaces [`NAME_WAIT`] while this mount changes another directory or a file. A rename, link or removal
+/// that waits for that one's lock holds its own directory without a request.
 const CHANGING_WAIT: Duration = Duration::from_millis(50);
 
 /// Interval between checks whether a directory is held.
 const HELD_POLL: Duration = Duration::from_millis(5);
-
-/// The invalidation of names in one directory.
-#[derive(Debug)]
-pub(super) struct Job {
-    parent: InodeId,
-    names: Vec<Name>,
-    sender: Sender,
-    done: CancellationToken,
-}
-
-/// The jobs and their threads.
-#[derive(Debug, Default)]
-pub(super) struct Names {
-    queue: Mutex<Queue<Arc<Job>>>,
-    wake: Condvar,
-}
 
 /// Marks directories as locked by the kernel for an operation of this mount.
 #[derive(Debug)]

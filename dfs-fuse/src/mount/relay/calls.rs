@@ -13,14 +13,14 @@ use dfs_proto::{
     mount::TRANSLATES_IDS,
     name::Name,
     service::{
-        AdminClient, AdminRequest, AdminResponse, Asker, BackupSpace, Forgotten, Holders,
-        Occupancy, OffsiteProgress, PastEntries, Removals, Snapshots, Status, Subject, UndoAnswer,
-        UndoRequest, User,
+        AdminClient, AdminRequest, AdminResponse, Asker, BackupSpace, Clearance, Facts, Forgotten,
+        Holders, Occupancy, OffsiteProgress, PastEntries, Removals, Snapshots, Status, Subject,
+        UndoAnswer, UndoRequest, User, Wanted,
     },
     view::{Cookie, Listing},
     wire::{
-        BACKUP_REVISION, DISKS_REVISION, GROUP_REVISION, OCCUPANCY_REVISION, Revised,
-        USERS_REVISION,
+        BACKUP_REVISION, DISKS_REVISION, FACTS_REVISION, GROUP_REVISION, OCCUPANCY_REVISION,
+        Revised, USERS_REVISION,
     },
 };
 use dfs_proto::{
@@ -126,6 +126,7 @@ impl Calls {
             Call::BackupSpace {} => To::BackupSpace(self.backup_space(context).await),
             Call::Occupancy {} => To::Occupancy(self.occupancy(context).await),
             Call::Condition { .. } => To::Condition(self.condition(context).await),
+            Call::Facts { wanted } => To::Facts(self.facts(context, wanted).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),
             Call::Usage { asker, request } => To::Usage(self.usage(context, asker, request).await),
             Call::Holders { inode, .. } => To::Holders(self.holders(context, inode).await),
@@ -207,6 +208,14 @@ impl Calls {
         let earlier = || FsError::Invalid("the master runs an earlier build".to_owned());
         let link = Some(self.revised()?).filter(|link| link.revision >= revision);
         Ok(&link.ok_or_else(earlier)?.client)
+    }
+
+    /// A user sees no more than a client, whatever the identity of the mount.
+    async fn facts(&self, context: Context, mut wanted: Wanted) -> Result<Facts, FsError> {
+        wanted.limit(Clearance::Client);
+        let mut facts = relayed(self.require(FACTS_REVISION)?.facts(context, wanted).await)?;
+        facts.reduce_to_health();
+        Ok(facts)
     }
 
     /// Only this call has the labels that mark private alarms.

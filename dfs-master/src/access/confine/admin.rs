@@ -36,6 +36,7 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::OffsiteProgress {}
         | Call::Fleet {}
         | Call::Remover { .. }
+        | Call::Facts { .. }
         | Call::Condition { .. } => Ok(()),
         // The request names no inode, and its path begins at the client's root.
         Call::Diff { .. } => Ok(()),

@@ -12,8 +12,8 @@ use crate::{
     trust::capability,
 };
 use dfs_proto::service::{
-    Admin, AdminRequest, AdminResponse, Join, JoinRequest, JoinResponse, Trust, TrustRequest,
-    TrustResponse,
+    Admin, AdminRequest, AdminResponse, Clearance, Join, JoinRequest, JoinResponse, Trust,
+    TrustRequest, TrustResponse,
 };
 use dfs_proto::{error::FsError, id::InodeId};
 use dfs_trust::Role;
@@ -29,6 +29,7 @@ fn reduce_to_health(reply: &mut AdminResponse) {
         AdminResponse::Status(Ok(status)) => status.reduce_to_health(),
         AdminResponse::Fleet(Ok(fleet)) => fleet.reduce_to_health(),
         AdminResponse::Condition(Ok(condition)) => condition.reduce_to_health(),
+        AdminResponse::Facts(Ok(facts)) => facts.reduce_to_health(),
         // `dfs status` and `dfs policy show` ask for these, and a refusal would be logged.
         AdminResponse::Evictions(Ok(evictions)) => evictions.clear(),
         AdminResponse::Exclusions(Ok(paths)) => paths.clear(),
@@ -69,6 +70,22 @@ impl Guard {
             && self
                 .identity(Role::Client)
                 .is_some_and(|client| self.leader.machines().managing.contains(&client))
+    }
+
+    /// Withdraws the details that the caller may not see.
+    fn narrow(&self, request: &mut AdminRequest, sees_all: bool, is_confined: bool) {
+        let clearance = match (is_confined, sees_all) {
+            (false, true) => Clearance::Administrator,
+            (false, false) if self.identity(Role::Client).is_some() => Clearance::Client,
+            _ => Clearance::Anyone,
+        };
+        match request {
+            AdminRequest::Holders { is_detailed, .. } => {
+                *is_detailed &= clearance == Clearance::Administrator
+            }
+            AdminRequest::Facts { wanted } => wanted.limit(clearance),
+            _ => {}
+        }
     }
 
     /// Lets a minion announce only a short absence of its own machine, and ask only for its own losses.
@@ -139,9 +156,7 @@ impl Serve for Guarded<AdminService> {
         };
         let administrator = guard.identity(Role::Admin).or(guard.identity(Role::Master));
         let sees_all = !guard.is_certified() || administrator.is_some();
-        if let AdminRequest::Holders { is_detailed, .. } = &mut request {
-            *is_detailed &= sees_all && confined.is_none();
-        }
+        guard.narrow(&mut request, sees_all, confined.is_some());
         let audited = audited::audited(&request);
         let mut reply = service.serve().serve(context, request).await?;
         if let Some((action, detail)) = audited.filter(|_| audited::took_effect(&reply))

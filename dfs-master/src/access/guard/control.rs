@@ -116,6 +116,7 @@ impl Guard {
             ControlRequest::Observe { observation } => observation.minion,
             ControlRequest::Stripe { minion, .. }
             | ControlRequest::StripeNews { minion, .. }
+            | ControlRequest::Scrubbed { minion, .. }
             | ControlRequest::BlockSources { minion, .. } => *minion,
         };
         let is_own = self.leader.trust.owners.of_minion(minion) == Some(identity);

@@ -86,7 +86,7 @@ permit! { MasterRequest, MasterResponse,
 }
 
 permit! { ControlRequest, ControlResponse,
-    [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe, Stripe, StripeNews, Observe, BlockSources],
+    [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe, Stripe, StripeNews, Observe, BlockSources, Scrubbed],
 }
 
 permit! { AdminRequest, AdminResponse,
@@ -102,7 +102,7 @@ permit! { AdminRequest, AdminResponse,
     [OPEN, ADMIN, CLIENT] => [BackupSpace],
     [OPEN, ADMIN] => [SetDefaultQuota, QuotaRules],
     [OPEN, ADMIN, MINION] => [Leave, LastCopies],
-    [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
+    [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition, Facts],
     [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],
     [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules, Usage, Diff, PollErase, Holders, Removals, Remover],
     [OPEN, ADMIN] => [LostFiles, SetCold, Propagated, OffsiteDetails, Users],

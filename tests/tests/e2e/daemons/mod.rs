@@ -1,7 +1,7 @@
 //! Tests the programs' operator interface: settings, logs, file modes and versions.
 
 mod installed;
-mod integrations;
+pub(crate) mod integrations;
 mod logs;
 mod metrics;
 pub(crate) mod page;

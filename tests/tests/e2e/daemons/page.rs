@@ -1,12 +1,14 @@
 //! Tests the master's page over plain HTTP. `integrations/browser` tests it in a browser.
 
-use dfs_host::{monitor::noted_url, report::moment};
-use dfs_proto::time::Timestamp;
+use dfs_host::{
+    clock::{Clock, SystemClock},
+    monitor::noted_url,
+};
 use dfs_tests::{
     cluster::{Cluster, Machines, Shape},
     logs, shell, wait,
 };
-use std::{fs, os::unix::fs::MetadataExt, time::Duration};
+use std::{fs, time::Duration};
 
 /// A name that would leave an attribute and run a script, if it were not escaped.
 pub(crate) const HOSTILE: &str = "\"><script>alert(1)</script>&";
@@ -40,11 +42,16 @@ fn ask(cluster: &Cluster, request: &str) -> String {
     shell::ok(&script(&url(cluster), request))
 }
 
-/// Waits until the page contains all `parts`, and returns it.
+/// The addresses of all views.
+pub(crate) const VIEWS: [&str; 6] = ["", "machines", "space", "activity", "history", "events"];
+
+/// Waits until the views together contain all `parts`, and returns them.
 pub(crate) fn page_with(cluster: &Cluster, parts: &[&str]) -> String {
     let mut page = String::new();
     let found = wait::poll(SETTLE, || {
-        page = ask(cluster, "GET /");
+        page = VIEWS
+            .map(|view| ask(cluster, &format!("GET /{view}")))
+            .concat();
         parts.iter().all(|part| page.contains(part)).then_some(())
     });
     assert!(found.is_some(), "expected {parts:?} in\n{page}");
@@ -86,16 +93,16 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
     rename(&mut cluster, 2, HOSTILE);
     fs::create_dir(cluster.path().join("payroll")).expect("is created");
     fs::write(cluster.path().join("payroll/payroll"), [7; 100_000]).expect("is written");
-    let names = ["", "r", "m"].map(|prefix| format!("<bdi>{prefix}{ESCAPED}</bdi>"));
+    let names = ["", "m"].map(|prefix| format!("<bdi>{prefix}{ESCAPED}</bdi>"));
     page_with(&cluster, &names.each_ref().map(String::as_str));
+    assert!(ask(&cluster, "GET /machines?name=host-1").contains(&format!("<bdi>r{ESCAPED}</bdi>")));
     let healthy = page_with(
         &cluster,
         &[
             "dfs: healthy",
             "Secure the cluster",
             " free of ",
-            concat!("<bdi>mount ", env!("CARGO_PKG_VERSION")),
-            ">nothing<",
+            "No copy is missing",
         ],
     );
     has_the_verdict_of_dfs_status(&cluster);
@@ -109,16 +116,16 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
             "<h1>weakened: ",
             &alarm,
             "<code>sudo systemctl start dfs-minion</code> (or repeat <code>dfs up</code> with",
-            "2 copies left",
+            "with too few",
         ],
     );
     has_the_verdict_of_dfs_status(&cluster);
-    let first_row = weakened[weakened.find("id=\"minions\"").unwrap()..]
+    let first_row = weakened[weakened.find("<div id=\"machines\"").unwrap()..]
         .split("<tbody>")
         .nth(1)
         .and_then(|rows| rows.split("</tr>").next());
     assert!(
-        first_row.is_some_and(|row| row.contains(">dead<")),
+        first_row.is_some_and(|row| row.contains(">minion 3 is dead<")),
         "{weakened}"
     );
 
@@ -131,27 +138,39 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
 }
 
 #[test]
-fn the_page_shows_quotas_without_paths_and_the_used_space_across_a_restart() {
+fn the_page_shows_quotas_without_paths_and_forecasts_from_the_released_samples() {
     let mut cluster = Cluster::of(shape());
     let payroll = cluster.path().join("payroll");
     fs::create_dir(&payroll).expect("is created");
     shell::ok(&cluster.dfs("quota set /payroll --bytes 1MiB --inodes 2"));
     fs::write(payroll.join("payroll"), [7; 100_000]).expect("is written");
-    let inode = format!(">inode {}<", payroll.metadata().expect("exists").ino());
-    let page = page_with(&cluster, &[&inode, ">full<", ">2 of 2<", " of 1.00 MiB<"]);
+    let page = page_with(
+        &cluster,
+        &[
+            ">Quota 1 ",
+            ">full<",
+            ">2 of 2<",
+            " of 1.00 MiB<",
+            "1 full quota",
+            "needs six hours",
+        ],
+    );
     assert!(!page.contains("payroll"), "{page}");
 
-    let file = cluster.master_data().join("used-space");
-    wait::until(SETTLE, "the first sample", || file.exists());
     cluster.announce(logs::MASTER_DOWN);
     cluster.master.terminate(SETTLE);
-    let saved = fs::read_to_string(&file).expect("is read");
-    let (at, figures) = saved.split_once(' ').expect("has a sample");
-    let seconds = at.parse::<i64>().expect("is a time") - 10 * 86_400;
-    fs::write(&file, format!("{seconds} {figures}")).expect("is written");
+    let now = SystemClock.wall().seconds;
+    let samples = [(10, 1u64), (4, 1), (1, 7)]
+        .map(|(days, gib)| format!("{} {} {}\n", now - days * 86_400, gib << 30, 1u64 << 50));
+    fs::write(cluster.master_data().join("used-space"), samples.concat()).expect("is written");
     cluster.start_master();
-    let since = format!("since {} UTC", moment(Timestamp { seconds, nanos: 0 }));
-    page_with(&cluster, &[&since, "Used space of the last 16 days"]);
+    page_with(
+        &cluster,
+        &[
+            "The last 32 days",
+            "at the 2.00 GiB a day of the last 3 days",
+        ],
+    );
 }
 
 #[test]
@@ -175,6 +194,7 @@ fn the_page_is_read_only_and_self_contained() {
     }
     for (request, expected) in [
         ("GET /?from=bookmark", "text/html; charset=utf-8"),
+        ("GET /events?before=x", "text/html; charset=utf-8"),
         ("GET /page.css", "text/css"),
         ("GET /page.js", "text/javascript"),
         ("GET /icon.svg", "image/svg+xml"),
@@ -196,7 +216,9 @@ mod as_root {
     fn a_secured_cluster_serves_its_page_by_default() {
         let (_machines, [alpha]) = Machines::named(["alpha"]);
         alpha.ok("unset DFS_MASTER_METRICS; dfs init");
-        let page = alpha.ok(&script("http://127.0.0.1:7480/", "GET /"));
+        let page = VIEWS
+            .map(|view| alpha.ok(&script("http://127.0.0.1:7480/", &format!("GET /{view}"))))
+            .concat();
         for part in ["<bdi>alpha</bdi>", "1 of 1", "mount of ", "Add minions"] {
             assert!(page.contains(part), "{part} in {page}");
         }

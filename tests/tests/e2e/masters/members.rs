@@ -121,8 +121,8 @@ mod waiting_as_root {
             machine.ok(&script("http://127.0.0.1:7480/", &format!("GET /{path}")))
         };
         for (machine, path, part) in [
-            (&alpha, "", "2 of 3 voters answer"),
-            (&beta, "", "This master follows <bdi>alpha"),
+            (&alpha, "machines", "2 of 3 voters answer"),
+            (&beta, "machines", "2 of 3 voters answer"),
             (&alpha, "metrics", "dfs_master_tolerated_losses 0"),
             (&alpha, "metrics", "dfs_master_leader 1"),
             (&beta, "metrics", "dfs_master_leader 0"),

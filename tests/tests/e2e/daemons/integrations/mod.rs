@@ -3,7 +3,7 @@
 //! These tests are ignored by default, because their tools are large. `scripts/test --integrations`
 //! installs the tools and runs the tests. A missing tool is a failure.
 
-mod browser;
+pub(crate) mod browser;
 mod cargo_install;
 mod kubernetes;
 mod machines;

@@ -204,8 +204,8 @@ mod waiting_as_root {
         a.ok(&format!(
             "dfs policy set mnt/dfs --copies 2; {WRITE}; dfs minion drain b"
         ));
-        obey(&a, kind::FEW_COPIES, "undrain");
         a.ok("dfs policy set mnt/dfs --copies 3");
+        obey(&a, kind::FEW_COPIES, "undrain");
         b.ok("seq 99999 > mnt/dfs/more; sync mnt/dfs/more");
         kill(&c, "minion");
         let drain = a.start("dfs minion drain b --wait 2> said");

@@ -123,6 +123,7 @@ pub(super) fn control(minion: MinionId) -> Calls<ControlRequest> {
         [Minion] Observe { observation: dfs_proto::minion::Observation { minion, incarnation, disks: vec![], open: vec![], read: vec![] } }
         [Minion] Stripe { minion, subject: BlockId(1) }
         [Minion] BlockSources { minion, block: BlockId(1) }
+        [Minion] Scrubbed { minion, disks: vec![] }
         [Minion] StripeNews { minion, news: dfs_proto::cold::StripeNews::Described(BlockId(1), None) }
         [Minion] Register { registration: registration(Some(minion), 1), accept_new_disks: true }
     }
@@ -186,6 +187,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] ConfirmBackup { stream: 0 }
         [Client, Admin] BackupSpace {}
         [Client, Minion, Master, Admin] Condition { lists_sessions: true }
+        [Client, Minion, Master, Admin] Facts { wanted: dfs_proto::service::Wanted::summary_and(&[]) }
         [Minion, Admin] LastCopies { minions: vec![minion], leave: false }
         [Admin] ClearMounts { machine: "none".to_owned() }
         [Client, Admin] Snapshots {}

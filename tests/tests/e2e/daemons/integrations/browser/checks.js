@@ -1,6 +1,7 @@
-// Checks the master's page in Chromium. Usage: node checks.js URL CHECK [ARGUMENT...]
+// Checks the console and the master's page in Chromium. Usage: node checks.js URL CHECK [ARGUMENT...]
 
 const assert = require("node:assert/strict");
+const fs = require("node:fs");
 const { source: axeSource } = require("axe-core");
 const { chromium } = require("playwright-core");
 
@@ -24,10 +25,10 @@ async function open(browser, options) {
 // Checks accessibility and overflow at both widths, in both colour schemes.
 async function audit(page, state) {
   await page.evaluate(axeSource);
-  for (const width of [400, 1600]) {
+  for (const width of [390, 1360]) {
     for (const colorScheme of ["light", "dark"]) {
-      const name = `${state}-${width}-${colorScheme}`;
-      await page.setViewportSize({ width, height: 900 });
+      const name = `${state.replace(/\W+/g, "-")}-${width}-${colorScheme}`;
+      await page.setViewportSize({ width, height: 800 });
       await page.emulateMedia({ colorScheme });
       const folder = process.env.DFS_SCREENSHOTS;
       if (folder) await page.screenshot({ path: `${folder}/${name}.png`, fullPage: true, caret: "initial" });
@@ -49,11 +50,13 @@ async function looks(browser, state, verdict) {
   for (const javaScriptEnabled of [false, true]) {
     const page = await open(browser, { javaScriptEnabled });
     assert.match(await page.textContent("h1"), new RegExp(verdict));
-    assert.equal(await page.getByRole("img", { name: /of the last \d+ minutes/ }).count(), 3);
-    assert.equal(await page.locator("table:visible").count(), 2);
+    assert.equal(await page.locator(".plot svg").count(), 3);
     assert.equal(await page.isVisible("#pause"), javaScriptEnabled);
     assert.equal(await page.isVisible("noscript a"), !javaScriptEnabled);
     if (javaScriptEnabled) await audit(page, state);
+    await page.getByRole("navigation").getByRole("link", { name: "Machines" }).click();
+    await page.getByRole("table").first().waitFor();
+    if (javaScriptEnabled) await audit(page, `${state}-machines`);
     await page.close();
   }
 }
@@ -61,28 +64,49 @@ async function looks(browser, state, verdict) {
 // The keyboard reaches every control, a refresh preserves its state, and a frozen master is reported.
 async function live(browser, masterPid, lastMinionPid) {
   const page = await open(browser);
-  for (const control of [/Replication/, /Activity/, /Space/, /Quotas/, /Minions/, /Mounts/, /Events/, /Pause/, /more alarms/]) {
+  for (const control of [/Overview/, /Machines/, /Space/, /Activity/, /History/, /Events/, /Pause/]) {
     await page.keyboard.press("Tab");
     assert.match(await page.textContent(":focus-visible"), control);
   }
-  await page.keyboard.press("Enter");
+  await page.getByText(/more alarms/).press("Enter");
   process.kill(Number(lastMinionPid), "SIGKILL");
   await page.getByText("on host-50 is dead.").waitFor();
   assert.ok(await page.isVisible("details[open] > summary:focus"));
 
-  await page.keyboard.press("Shift+Tab");
-  await page.keyboard.press("Space");
+  await page.press("#pause", "Space");
   assert.equal(await page.textContent(":focus"), "Resume");
-  await assert.rejects(page.waitForRequest(url, { timeout: 4000 }));
+  await assert.rejects(page.waitForRequest(/refresh/, { timeout: 4000 }));
   await page.keyboard.press("Space");
 
-  const warning = page.getByRole("alert").filter({ hasText: "The master does not answer" });
+  const warning = page.getByRole("alert").filter({ hasText: "does not answer" });
   process.kill(Number(masterPid), "SIGSTOP");
   await warning.waitFor();
   assert.equal(await page.title(), "dfs: no answer");
   await audit(page, "no-answer");
   process.kill(Number(masterPid), "SIGCONT");
   await warning.waitFor({ state: "hidden" });
+}
+
+// Each view comes to show its answers by its own refreshes. A click opens a tile, and another copies a command.
+async function answers(browser, file) {
+  const page = await open(browser, { permissions: ["clipboard-read", "clipboard-write"] });
+  for (const [view, patterns] of JSON.parse(fs.readFileSync(file))) {
+    await page.goto(url + view);
+    for (const pattern of patterns) {
+      const shows = (pattern) => new RegExp(pattern).test(document.querySelector("main").innerText);
+      await page.waitForFunction(shows, pattern, { polling: 200 }).catch(async () => assert.fail(`${pattern} in ${await page.innerText("main")}`));
+    }
+    await audit(page, `console-${view}`);
+  }
+  await page.goto(`${url}space`);
+  await page.locator(".treemap a", { hasText: "videos" }).click();
+  await page.getByRole("link", { name: "holiday" }).waitFor();
+  assert.equal(page.url(), `${url}space?path=/videos`);
+  await page.getByRole("link", { name: "History" }).click();
+  await page.getByRole("textbox").fill("home/ann/");
+  await page.keyboard.press("Enter");
+  await page.getByRole("row", { name: /thesis/ }).getByRole("button").click();
+  assert.match(await page.evaluate(() => navigator.clipboard.readText()), /^dfs undo .*\/home\/ann\/thesis$/);
 }
 
 async function main() {
@@ -92,7 +116,7 @@ async function main() {
     args: ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
   });
   try {
-    await { looks, live }[check](browser, ...parameters);
+    await { looks, live, answers }[check](browser, ...parameters);
     assert.deepEqual(incidents, []);
   } finally {
     await browser.close();

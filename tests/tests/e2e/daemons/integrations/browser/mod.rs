@@ -8,15 +8,20 @@ use dfs_tests::{
     logs, shell,
 };
 
-/// Runs one check of checks.js on the cluster's page.
-fn browse(cluster: &Cluster, check: &str) {
-    shell::ok(&format!(
+/// A script that runs one check of checks.js on the views at `url`.
+pub(crate) fn checks(url: &str, check: &str) -> String {
+    let [home, path, pictures] =
+        ["HOME", "PATH", "DFS_SCREENSHOTS"].map(|name| std::env::var(name).unwrap_or_default());
+    format!(
         "ulimit -S -v unlimited
-         export NODE_PATH=~/.cache/dfs-tools/integrations/browser/node_modules
-         CHROMIUM=$(command -v chromium) node '{}/tests/e2e/daemons/integrations/browser/checks.js' {} {check}",
+         export PATH='{path}' DFS_SCREENSHOTS='{pictures}' NODE_PATH='{home}/.cache/dfs-tools/integrations/browser/node_modules'
+         CHROMIUM=$(command -v chromium) node '{}/tests/e2e/daemons/integrations/browser/checks.js' {url} {check}",
         env!("CARGO_MANIFEST_DIR"),
-        url(cluster),
-    ));
+    )
+}
+
+fn browse(cluster: &Cluster, check: &str) {
+    shell::ok(&checks(&url(cluster), check));
 }
 
 #[test]
@@ -36,7 +41,7 @@ fn the_page_is_accessible_when_healthy_with_a_dead_minion_and_with_a_full_disk()
 
     cluster.announce(&[logs::MINION_DOWN, logs::DISK_FULL].concat());
     cluster.minions[1].kill();
-    page_with(&cluster, &["is dead", "2 copies left"]);
+    page_with(&cluster, &["is dead", "with too few"]);
     browse(&cluster, "looks dead-minion 'of 3 is dead'");
 
     cluster.start_minion(1);
@@ -61,7 +66,7 @@ fn a_page_of_fifty_minions_fits_refreshes_and_works_by_keyboard() {
     for minion in &mut cluster.minions[40..46] {
         minion.kill();
     }
-    page_with(&cluster, &[">44 of 50<", "of 50 are dead", "<figure"]);
+    page_with(&cluster, &[">44 of 50<", "of 50 are dead"]);
     browse(&cluster, "looks fifty-minions 'of 50 are dead'");
     let (master, minion) = (cluster.master.pid(), cluster.minions[49].pid());
     browse(&cluster, &format!("live {master} {minion}"));

@@ -1,6 +1,6 @@
-//! The top of the page: the verdict of `dfs status`, the operator's next step, and the alarms.
+//! The top of the overview: the verdict of `dfs status`, the operator's next step, and the alarms.
 
-use super::parts::with_commands;
+use crate::parts::{command, with_commands};
 use dfs_host::report::{
     Health,
     advice::{self, INVITE},
@@ -13,22 +13,33 @@ use maud::{Markup, html};
 const ALARMS_SHOWN: usize = 3;
 
 /// The verdict with the next step.
-pub(super) fn banner(health: Health, sentence: &str, next_step: &str) -> Markup {
+pub(crate) fn banner(health: Health, sentence: &str, next_step: &str) -> Markup {
     html! {
         div class={ "verdict " (health.word()) } {
             h1 { (with_commands(sentence)) }
             p { (with_commands(next_step)) }
+            (commands(next_step))
         }
     }
 }
 
+/// Repeats the first command of a remedy, with a button that copies it.
+fn commands(remedy: &str) -> Markup {
+    let first = remedy
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .find(|one| one.starts_with("sudo ") || one.starts_with("dfs "));
+    html! { @if let Some(line) = first { p.action { (command(line)) } } }
+}
+
 /// Returns the remedy for the most urgent cause.
-pub(super) fn next_step(status: &Status, fleet: &Fleet) -> String {
+pub(crate) fn next_step(status: &Status, fleet: &Fleet) -> String {
     let minions = || status.minions.iter();
     let lacking = status.under_replicated.iter().any(|blocks| *blocks > 0);
     let failure = status.alarms.iter().find(|one| one.label.is_failure);
     if let Some(alarm) = failure.or(status.alarms.first()) {
-        alarm.public_remedy().to_owned()
+        alarm.remedy.clone()
     } else if fleet.machines.iter().any(|one| one.away_ms.is_some()) {
         "Finish the maintenance. `dfs machine reboot` waits until another machine can stop."
             .to_owned()
@@ -54,8 +65,8 @@ pub(super) fn next_step(status: &Status, fleet: &Fleet) -> String {
     }
 }
 
-/// The alarms with their remedies; hidden if there are none.
-pub(super) fn alarms(status: &Status) -> Markup {
+/// The alarms and the notes with their remedies; hidden if there are none.
+pub(crate) fn alarms(status: &Status, fleet: &Fleet) -> Markup {
     let notice = status.security.notice();
     let (first, rest) = status
         .alarms
@@ -63,28 +74,23 @@ pub(super) fn alarms(status: &Status) -> Markup {
     let items = |alarms: &[Alarm]| {
         html! {
             @for alarm in alarms {
-                li { strong { (with_commands(&alarm.what)) } p { (with_commands(alarm.public_remedy())) } }
+                li { strong { (with_commands(&alarm.what)) } p { (with_commands(&alarm.remedy)) } (commands(&alarm.remedy)) }
             }
         }
     };
+    let folded = |alarms: &[Alarm], name| {
+        html! { details hidden[alarms.is_empty()] { summary { (count(alarms.len() as u64, name)) } ul { (items(alarms)) } } }
+    };
     html! {
-        section id="alarms" hidden[first.is_empty() && notice.is_none()] {
-            h2 { "Alarms" }
-            div.card {
-                ul {
-                    @if let Some(notice) = &notice {
-                        li { strong { "The cluster is not secured." } p { (notice) } }
-                    }
-                    (items(first))
+        section.card id="alarms" aria-label="Alarms and notes" hidden[first.is_empty() && notice.is_none() && fleet.notes.is_empty()] {
+            ul {
+                @if let Some(notice) = &notice {
+                    li { strong { "The cluster is not secured." } p { (with_commands(notice)) } }
                 }
-                @if !rest.is_empty() {
-                    details {
-                        summary { (count(rest.len() as u64, "more alarm")) }
-                        ul { (items(rest)) }
-                    }
-                }
+                (items(first))
             }
-            p.legend { span { (with_commands("In a cluster of `dfs up`, run `dfs` without `sudo`.")) } }
+            (folded(rest, "more alarm"))
+            (folded(&fleet.notes, "note"))
         }
     }
 }

@@ -1,7 +1,8 @@
-// Refreshes the page in place, and reports a master that does not answer.
+// Refreshes the page in place, reports an address that does not answer, and copies commands.
 
 const INTERVAL_MS = 3000;
-const TIMEOUT_MS = 5000;
+const COUNTING_INTERVAL_MS = 500;
+const TIMEOUT_MS = 9000;
 
 const [pause, stale, taken] = ["pause", "stale", "taken"].map((id) => document.getElementById(id));
 let paused = false;
@@ -23,33 +24,44 @@ function patch(shown, fresh) {
 }
 
 async function refresh() {
-  const reply = await fetch("./", { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const reply = await fetch(`${location.pathname}${location.search || "?"}&refresh=1`, { signal: AbortSignal.timeout(TIMEOUT_MS) });
   if (!reply.ok) throw new Error(reply.statusText);
   const fresh = new DOMParser().parseFromString(await reply.text(), "text/html");
   if (paused) return;
-  patch(taken, fresh.getElementById("taken"));
-  patch(document.querySelector("main"), fresh.querySelector("main"));
+  for (const part of ["#taken", "#health", "main"]) patch(document.querySelector(part), fresh.querySelector(part));
   document.title = fresh.title;
   stale.textContent = "";
 }
 
 function reportSilence() {
   document.title = "dfs: no answer";
+  document.getElementById("health").replaceChildren();
   // A screen reader announces every assignment.
   stale.textContent ||=
-    `The master does not answer. This page shows the state of ${taken.textContent}. ` +
-    "Check that the master runs and is reachable. " +
-    'Start it with "sudo systemctl start dfs-master", or repeat "dfs up" with its earlier arguments.';
+    `This address does not answer, so the page shows the state of ${taken.textContent}. ` +
+    'Check that "dfs console" or the master still runs, and that it is reachable.';
+}
+
+function schedule() {
+  setTimeout(poll, document.querySelector("[data-counting]") ? COUNTING_INTERVAL_MS : INTERVAL_MS);
 }
 
 async function poll() {
-  if (!paused) await refresh().catch(reportSilence);
-  setTimeout(poll, INTERVAL_MS);
+  if (!paused && !document.hidden) await refresh().catch(reportSilence);
+  schedule();
 }
+
+// The clipboard is closed to a page from another machine, so the command is also selected.
+document.addEventListener("click", async ({ target }) => {
+  if (!target.matches(".copy")) return;
+  const code = target.previousElementSibling;
+  getSelection().selectAllChildren(code);
+  await navigator.clipboard?.writeText(code.textContent).then(() => (target.textContent = "Copied"), () => {});
+});
 
 pause.hidden = false;
 pause.addEventListener("click", () => {
   paused = !paused;
   pause.textContent = paused ? "Resume" : "Pause";
 });
-setTimeout(poll, INTERVAL_MS);
+schedule();

@@ -1,0 +1,207 @@
+//! [`Pages`]: fetches all that a view needs from the present leader.
+
+use super::{counts::Counts, removed};
+use crate::{
+    admin::{Admin, ask, if_offered, retry::Retry},
+    args,
+    failure::Failure,
+    place::{self, Masters, Place},
+    text::{shell_word, user_name},
+};
+use dfs_console::{Location, Private, Removed, View, render, render_failure};
+use dfs_host::{
+    clock::{Clock, SystemClock},
+    report::Health,
+};
+use dfs_proto::{attr::FileKind, id::InodeId, service::GroupStatus, view::Limits};
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt, path::Path, time::Duration};
+use tokio::time::{Instant, timeout};
+
+/// The wait for a dial or for the facts. It covers an election.
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// The time for a whole document, which must precede the end of the browser's connection.
+const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(8);
+/// A refresh reuses the removed names for this multiple of the time that their search took.
+const REUSE_FACTOR: u32 = 100;
+
+/// The console's link and its remembered results.
+pub(super) struct Pages {
+    masters: Masters,
+    /// `None` after a failure.
+    admin: Option<Admin>,
+    /// The start of each command to copy, with this console's identity.
+    dfs: String,
+    has_named_masters: bool,
+    counts: Counts,
+    /// The last list of removed names, with its directory and expiry.
+    removed: Option<(InodeId, Removed, Instant)>,
+}
+
+impl Pages {
+    pub(super) fn new(admin: Admin, named: &args::Master, identity: Option<&Path>) -> Pages {
+        let sudo = if std::env::var_os("SUDO_UID").is_some() {
+            "sudo "
+        } else {
+            ""
+        };
+        let identity = identity.and_then(|folder| std::path::absolute(folder).ok());
+        let identity = identity.map(|folder| format!(" --identity {}", shell_word(folder)));
+        Pages {
+            masters: admin.masters.clone(),
+            admin: Some(admin),
+            dfs: format!("{sudo}dfs{}", identity.unwrap_or_default()),
+            has_named_masters: place::chosen(named).is_some(),
+            counts: Counts::default(),
+            removed: None,
+        }
+    }
+
+    /// The document of a view, or one that explains why there is none.
+    pub(super) async fn document(&mut self, location: &Location) -> String {
+        let attempt = async |_| {
+            let admin = match self.admin.take() {
+                Some(admin) => admin,
+                None => Admin::reach(self.masters.clone(), TIMEOUT).await?,
+            };
+            let document = self.view(&admin, location).await?;
+            self.admin = Some(admin);
+            Ok(document)
+        };
+        let (health, sentence, why) =
+            match timeout(DOCUMENT_TIMEOUT, Retry::FAILOVERS.run(attempt)).await {
+                Ok(Ok(document)) => return document,
+                Ok(Err(failure)) if failure.cause().is_none() => (
+                    Health::Weakened,
+                    "The console cannot read the cluster.",
+                    failure.to_string(),
+                ),
+                Ok(Err(failure)) => (
+                    Health::Failing,
+                    "The console reaches no leading master.",
+                    failure.to_string(),
+                ),
+                Err(_) => (
+                    Health::Failing,
+                    "The leading master does not answer in time.",
+                    "Run `dfs status`.".to_owned(),
+                ),
+            };
+        render_failure(
+            location,
+            (health, sentence, &why),
+            &GroupStatus::default(),
+            SystemClock.wall(),
+        )
+    }
+
+    async fn view(&mut self, admin: &Admin, location: &Location) -> Result<String, Failure> {
+        let why = "A master or this mount runs an earlier build. Upgrade all masters, then run `dfs reload`.";
+        let facts = admin.facts(location.wanted(), TIMEOUT).await?;
+        let mut facts = facts.ok_or_else(|| Failure::Declined(why.to_owned()))?;
+        let place = Place {
+            masters: self.masters.clone(),
+            path: location.path(),
+            mounted: None,
+        };
+        let (mut tree, mut removed) = (None, None);
+        match location.view {
+            View::Space => {
+                let found = explained(directory(admin, &place).await)?;
+                if let (None, Ok(directory)) = (&facts.quotas, &found) {
+                    facts.quotas =
+                        if_offered(ask!(admin, "the quotas", quotas_of(*directory)).await)?;
+                    facts
+                        .quotas
+                        .iter_mut()
+                        .for_each(|all| all.retain(|one| one.limits != Limits::default()));
+                }
+                tree = Some(match found {
+                    Ok(directory) => self.counts.tree(place, directory, location).await,
+                    Err(why) => Err(why),
+                });
+            }
+            View::History => {
+                removed = Some(explained(self.removed(admin, &place, location).await)?)
+            }
+            _ => {}
+        }
+        let undo = &|path: &[u8]| self.undo(admin, Path::new(OsStr::from_bytes(path)));
+        Ok(render(
+            location,
+            &facts,
+            Some(&Private {
+                user_name,
+                undo,
+                tree,
+                removed,
+            }),
+        ))
+    }
+
+    async fn removed(
+        &mut self,
+        admin: &Admin,
+        place: &Place,
+        location: &Location,
+    ) -> Result<Removed, Failure> {
+        let (directory, began) = (directory(admin, place).await?, Instant::now());
+        if let Some((known, removed, expiry)) = &self.removed
+            && location.is_refresh
+            && *known == directory
+            && began < *expiry
+        {
+            return Ok(removed.clone());
+        }
+        let removed = removed::search(admin, directory, location).await?;
+        self.removed = Some((
+            directory,
+            removed.clone(),
+            began + (began.elapsed() * REUSE_FACTOR).min(Duration::from_mins(1)),
+        ));
+        Ok(removed)
+    }
+
+    /// Spells `dfs undo` so that it reaches the same file as this console, from any directory.
+    fn undo(&self, admin: &Admin, path: &Path) -> String {
+        let point = self
+            .masters
+            .mount
+            .as_deref()
+            .filter(|_| admin.relayed.is_some());
+        let mount = point.and_then(|point| dfs_host::procfs::mounts::at(point).ok()?);
+        let mounted =
+            mount.and_then(|mount| Some(mount.point.join(path.strip_prefix(mount.top()).ok()?)));
+        match mounted {
+            Some(path) => format!("dfs undo {}", shell_word(path)),
+            None if self.has_named_masters || place::is_local(path) => {
+                format!(
+                    "{} undo --master {} {}",
+                    self.dfs,
+                    shell_word(self.masters.listed()),
+                    shell_word(path)
+                )
+            }
+            None => format!("{} undo {}", self.dfs, shell_word(path)),
+        }
+    }
+}
+
+async fn directory(admin: &Admin, place: &Place) -> Result<InodeId, Failure> {
+    let found = admin.find(place, true).await?;
+    let is_directory = found.kind == FileKind::Directory;
+    is_directory
+        .then_some(found.inode)
+        .ok_or_else(|| Failure::Declined("This is no directory".to_owned()))
+}
+
+/// Turns a lasting failure into a text for the view, and passes on one that a new link may overcome.
+fn explained<T>(result: Result<T, Failure>) -> Result<Result<T, String>, Failure> {
+    match result {
+        Err(failure) if failure.cause().is_some() => Err(failure),
+        result => Ok(result.map_err(|failure| {
+            format!(
+                "{failure}. A path begins at the top of the file system, and omits the mount point."
+            )
+        })),
+    }
+}

@@ -1,0 +1,113 @@
+//! Puts a view into the frame that all views share, and serves the embedded assets.
+//!
+//! Each section keeps its position in every state, because the script patches the page by position.
+
+use crate::{
+    location::{Location, View},
+    parts::badge,
+    private::Private,
+    scene::Scene,
+    verdict::banner,
+    views,
+};
+use dfs_host::{
+    monitor::Reply,
+    report::{Health, health, moment},
+};
+use dfs_proto::{
+    service::{Facts, GroupStatus},
+    time::Timestamp,
+};
+use maud::{DOCTYPE, Markup, html};
+
+/// The style sheet, script or icon at `path`.
+pub fn asset(path: &str) -> Option<Reply> {
+    let (content_type, body) = match path {
+        "/page.css" => ("text/css", include_str!("assets/page.css")),
+        "/page.js" => ("text/javascript", include_str!("assets/page.js")),
+        "/icon.svg" => ("image/svg+xml", include_str!("assets/icon.svg")),
+        _ => return None,
+    };
+    let body = body.to_owned();
+    Some(Reply { content_type, body })
+}
+
+/// The document of a view, from the facts that [`Location::wanted`] has asked for.
+pub fn render(location: &Location, facts: &Facts, private: Option<&Private<'_>>) -> String {
+    let now = facts.now.unwrap_or_default();
+    let Some(condition) = &facts.condition else {
+        let why = "This build cannot read the leader's reply.";
+        return render_failure(
+            location,
+            (Health::Weakened, why, "Upgrade this machine."),
+            &facts.group(),
+            now,
+        );
+    };
+    let scene = Scene {
+        location,
+        facts,
+        condition,
+        private,
+        now,
+    };
+    let content = match location.view {
+        View::Overview => views::overview(&scene),
+        View::Machines => views::machines(&scene),
+        View::Space => views::space(&scene),
+        View::Activity => views::activity(&scene),
+        View::History => views::history(&scene),
+        View::Events => views::events(&scene),
+    };
+    frame(
+        location,
+        health(&condition.status, &condition.fleet).0,
+        now,
+        content,
+    )
+}
+
+/// The document that replaces every view while there are no facts: a verdict, and the next step.
+pub fn render_failure(
+    location: &Location,
+    (health, sentence, next_step): (Health, &str, &str),
+    group: &GroupStatus,
+    now: Timestamp,
+) -> String {
+    let content = html! { (banner(health, sentence, next_step)) (views::masters(group)) };
+    frame(location, health, now, content)
+}
+
+fn frame(location: &Location, health: Health, now: Timestamp, content: Markup) -> String {
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (location.view.names().1) " · dfs: " (health.word()) }
+                link rel="icon" href="icon.svg";
+                link rel="stylesheet" href="page.css";
+                script type="module" src="page.js" {}
+            }
+            body {
+                header {
+                    p.brand { img src="icon.svg" alt="" width="22" height="22"; "dfs" span id="health" { (badge(health, health.word())) } }
+                    nav.views aria-label="Views" {
+                        @for view in View::ALL {
+                            a href=(Location::of(view).href()) aria-current=[(view == location.view).then_some("page")] { (view.names().1) }
+                        }
+                    }
+                    p.clock {
+                        span id="taken" { (moment(now)) " UTC" }
+                        button id="pause" type="button" hidden { "Pause" }
+                        noscript { a href=(location.href()) { "Reload" } }
+                    }
+                }
+                div id="stale" role="alert" {}
+                main { (content) }
+            }
+        }
+    };
+    page.into_string()
+}

@@ -1,0 +1,86 @@
+//! [`Scene`]: all that one view is drawn from.
+
+use crate::{
+    location::{Location, period_name},
+    parts::remark,
+    private::Private,
+};
+use dfs_host::report::{count, moment};
+use dfs_proto::{
+    activity::{Period, Point, Series},
+    service::{Condition, Facts},
+    time::Timestamp,
+};
+use maud::{Markup, html};
+
+/// The input of a view.
+pub(crate) struct Scene<'a> {
+    pub(crate) location: &'a Location,
+    pub(crate) facts: &'a Facts,
+    pub(crate) condition: &'a Condition,
+    /// `None` on a master's page.
+    pub(crate) private: Option<&'a Private<'a>>,
+    pub(crate) now: Timestamp,
+}
+
+impl Scene<'_> {
+    /// Explains a fact that the reply lacks.
+    pub(crate) fn withheld(&self, what: &str) -> Markup {
+        remark(&match self.private {
+            Some(_) => format!(
+                "Only an administrator sees {what}. Run `sudo dfs console` on a master's machine."
+            ),
+            None => format!(
+                "This page has no login, so it omits {what}. Run `sudo dfs console` to see everything."
+            ),
+        })
+    }
+
+    /// The age of a moment, with the moment itself as a tooltip.
+    pub(crate) fn ago(&self, at: Timestamp) -> Markup {
+        let age = match self.now.millis_since(at) / 60_000 {
+            0 => "less than a minute".to_owned(),
+            minutes @ ..120 => count(minutes, "minute"),
+            minutes @ ..2880 => count(minutes / 60, "hour"),
+            minutes => count(minutes / 1440, "day"),
+        };
+        html! { span title={ (moment(at)) " UTC" } { (age) " ago" } }
+    }
+
+    /// The points of a series, oldest first, each with the start of its step.
+    pub(crate) fn points(&self, series: Series, period: Period) -> Vec<(i64, Point)> {
+        let frames = self.facts.charts.iter().flatten();
+        let own = frames.filter(|((own, start), _)| *own == period && *start <= self.now.seconds);
+        own.filter_map(|((_, start), points)| {
+            Some((*start, points.iter().find(|(own, _)| *own == series)?.1))
+        })
+        .collect()
+    }
+
+    /// The links that choose the period of the charts.
+    pub(crate) fn periods(&self) -> Markup {
+        html! {
+            nav.periods aria-label="Period of the charts" {
+                @for period in Period::ALL {
+                    a href=(Location { period, ..self.location.clone() }.href())
+                        aria-current=[(period == self.location.period).then_some("true")] { "Last " (period_name(period)) }
+                }
+            }
+        }
+    }
+
+    /// The links from the root to the view's directory.
+    pub(crate) fn trail(&self) -> Markup {
+        let names = &self.location.names;
+        html! {
+            nav.trail aria-label="Directory" {
+                @for depth in 0..=names.len() {
+                    @let above = Location { names: names[..depth].to_vec(), ..Location::of(self.location.view) };
+                    a href=(above.href()) aria-current=[(depth == names.len()).then_some("location")] {
+                        @if let Some(name) = names[..depth].last() { (crate::parts::text(name)) } @else { "All files" }
+                    }
+                }
+            }
+        }
+    }
+}

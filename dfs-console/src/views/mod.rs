@@ -1,0 +1,16 @@
+//! The six views, one file each. Every view has one main heading.
+
+mod activity;
+mod events;
+mod growth;
+mod history;
+mod machines;
+mod overview;
+mod space;
+
+pub(crate) use activity::activity;
+pub(crate) use events::events;
+pub(crate) use history::history;
+pub(crate) use machines::{machines, masters};
+pub(crate) use overview::overview;
+pub(crate) use space::space;
