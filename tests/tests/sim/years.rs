@@ -165,9 +165,13 @@ fn upkeep(run: &mut Run, cuts: bool) -> Option<bool> {
     let gathers = |world: &World| {
         (world.masters.leader()).is_some_and(|leader| leader.repair.jobs.lock().gathers() > 0)
     };
-    let end = run.world.elapsed() + UPKEEP;
+    // The next jump of the clocks would abandon a running gather, which a real night does not.
+    let end = Cell::new(run.world.elapsed() + UPKEEP);
     run.until("the day lasts", PATIENCE, |world| {
-        world.elapsed() >= end || cuts && gathers(world)
+        if gathers(world) {
+            end.set(end.get().max(world.elapsed() + TICK * 3));
+        }
+        world.elapsed() >= end.get() || cuts && gathers(world)
     })?;
     let is_cut = cuts && gathers(&run.world);
     if is_cut {
