@@ -43,7 +43,7 @@ const QUESTIONS: [(&str, &[&str]); 8] = [
         "activity",
         &[
             "Busy users[^$]*nobody[^$]*Busy directories[^$]*/scratch",
-            "/scratch/lock\\s+process \\d+ on c\\s+process \\d+ on b",
+            "/scratch/lock\\s+process \\d+ on\\s+c\\s+process \\d+ on\\s+b",
         ],
     ),
     (
@@ -136,7 +136,10 @@ fn across_a_failover(ask: impl Fn(&Machine, &str)) {
 }
 
 fn admits_only_the_secret(a: &Machine, url: &str) {
-    let (origin, secret) = url.trim_end_matches('/').rsplit_once('/').unwrap();
+    let (origin, secret) = url
+        .trim_end_matches('/')
+        .rsplit_once('/')
+        .expect("has a secret");
     assert_eq!(
         a.ok("cat secret; stat -c %a secret"),
         format!("{secret}\n600\n")
@@ -187,7 +190,7 @@ mod waiting_as_root {
         until_shown(
             &c,
             "http://127.0.0.1:7480/activity",
-            &["mount of", "A file\\s+process \\d+ on c"],
+            &["mount of", "A file\\s+process \\d+ on\\s+c"],
         );
         let public = VIEWS
             .map(|view| text(&c, &format!("http://127.0.0.1:7480/{view}?path=/home")))
