@@ -85,8 +85,10 @@ impl Dfs {
         clock: Arc<dyn Clock>,
         cache_holder: Arc<dyn CacheHolder>,
         (keyring, journal): (Keyring, Journal),
+        is_brief: bool,
     ) -> Result<Dfs, Error> {
         let (core, bad) = Core::new(settings, clock, cache_holder, keyring, journal)?;
+        core.master.is_brief.store(is_brief, Ordering::Relaxed);
         let session = core.master.session().await?;
         if let Some(grant) = core.master.take_grant() {
             core.minions.learn(grant.roster);

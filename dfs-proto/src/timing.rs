@@ -8,6 +8,11 @@ use std::{ops::RangeInclusive, time::Duration};
 /// The clock drift allowed between two machines over one lease term.
 pub const CLOCK_DRIFT: Duration = Duration::from_millis(500);
 
+/// The lease term of a *brief* session: that of a program, which may be killed at any time.
+pub const BRIEF_LEASE: Duration = Duration::from_millis(600);
+/// The time after a renewal at which the master takes such a lease for expired. A shorter term drifts less.
+pub const BRIEF_LEASE_EXPIRY: Duration = Duration::from_millis(700);
+
 /// How long a client uses a read lease after its last grant.
 pub const LEASE_USED_FOR: Duration = Duration::from_secs(270);
 /// How long the master recalls that lease. The difference covers drift and the reply's latency.
@@ -66,6 +71,12 @@ impl Timing {
         Timing { lease, ..self }
     }
 
+    /// The terms from which the poll of a brief session follows.
+    pub fn brief(self) -> Timing {
+        let lease = BRIEF_LEASE;
+        Timing { lease, ..self }
+    }
+
     /// The longest time for which a client of release 0.3.0 commits in answer to one recall, or to a new master.
     pub fn commit(self) -> Duration {
         self.session * 5 / 6
@@ -94,6 +105,7 @@ mod tests {
     #[test]
     fn all_allowed_terms_keep_the_safety_relations() {
         assert!(LEASE_USED_FOR + Timing::DEFAULT.session < LEASE_RECALLED_FOR);
+        assert!(BRIEF_LEASE < BRIEF_LEASE_EXPIRY);
         assert!(BLOCK_COPY_MAX < BLOCK_COPY_AWAITED);
         let terms = (0..1000).map(|tenths| Duration::from_millis(100 * tenths));
         for timing in terms

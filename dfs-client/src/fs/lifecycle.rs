@@ -58,7 +58,18 @@ impl Dfs {
         keyring: Keyring,
         journal: Journal,
     ) -> Result<Dfs, Error> {
-        Dfs::start(settings, clock, cache_holder, (keyring, journal)).await
+        Dfs::start(settings, clock, cache_holder, (keyring, journal), false).await
+    }
+
+    /// Like [`Dfs::connect_as`], for a program that may be killed at any time. Other clients then wait for
+    /// it less than a second. It renews its session five times per second instead.
+    pub async fn connect_briefly(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        keyring: Keyring,
+    ) -> Result<Dfs, Error> {
+        let unrecorded = (keyring, Journal::default());
+        Dfs::start(settings, clock, Arc::new(NoCache), unrecorded, true).await
     }
 
     /// Names the subdirectory that the caller shows; a later call invalidates the cached names. That directory

@@ -9,6 +9,7 @@ mod drain;
 mod group;
 mod notices;
 mod past;
+mod renewal;
 mod stalled;
 mod succession;
 
@@ -33,11 +34,12 @@ use dfs_proto::{
     extent::FileRange,
     id::{FilesystemId, InodeId, SessionId},
     service::MasterClient,
-    session::{Event, Events, LockWish, SessionGrant, SessionHello},
+    session::{LockWish, SessionGrant, SessionHello},
     time::Timestamp,
     view::View,
     wire::{
-        DialError, Keyring, Masters, Pool, PoolSettings, Renewer, Revised, unless_silent, within,
+        BRIEF_REVISION, DialError, Keyring, Masters, Pool, PoolSettings, Renewer, Revised,
+        unless_silent, within,
     },
 };
 use parking_lot::{Mutex, RwLock};
@@ -72,6 +74,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The time after which it is resent over a busy link.
 const ATTEMPT_MAX: Duration = Duration::from_secs(120);
 
+/// How long a brief client waits for its first session. The usual cause is a wrong address.
+const FIRST_ANSWER_MAX: Duration = Duration::from_secs(10);
+
 /// Timeout of a best-effort report to the master.
 const REPORT_MAX: Duration = Duration::from_secs(5);
 
@@ -104,6 +109,8 @@ pub(crate) struct Master {
     grant: Mutex<Option<SessionGrant>>,
     /// Whether the last call reached the master.
     is_linked: AtomicBool,
+    /// Whether new sessions are brief, if the master knows such sessions.
+    pub(crate) is_brief: AtomicBool,
     /// Whether the master denies this client a new session, so that the backlog cannot be delivered.
     pub(crate) is_denied: watch::Sender<bool>,
     /// Acknowledged changes that no lease covers.
@@ -182,6 +189,7 @@ impl Master {
             losses: watch::Sender::new(0),
             grant: Mutex::new(None),
             is_linked: AtomicBool::new(true),
+            is_brief: AtomicBool::new(false),
             is_denied: watch::Sender::new(false),
             backlog: Backlog::new(journal.clone()),
             lost: Losses::new(journal.clone()),
@@ -244,11 +252,16 @@ impl Master {
             purpose: self.settings.purpose.clone(),
         };
         let sent = self.clock.monotonic();
-        let open = |Revised { client, .. }: Revised<MasterClient>, context| {
+        let open = |Revised { client, revision }: Revised<MasterClient>, context| {
             let hello = hello.clone();
-            async move { client.open_session(context, hello).await }
+            async move {
+                Ok(client
+                    .open_session(context, hello)
+                    .await?
+                    .map(|grant| (grant, revision)))
+            }
         };
-        let grant = self.until_answered("a new session", None, open).await?;
+        let (grant, revision) = self.until_answered("a new session", None, open).await?;
         let ours = *self.filesystem.get_or_init(|| grant.filesystem);
         if ours != grant.filesystem {
             let theirs = grant.filesystem;
@@ -268,6 +281,7 @@ impl Master {
             has_outbox: AtomicBool::new(false),
             can_lose_locks: AtomicBool::new(false),
             has_short_leases: AtomicBool::new(false),
+            is_brief: revision >= BRIEF_REVISION && self.is_brief.load(Ordering::Relaxed),
             confirmed_epoch: AtomicU64::new(0),
         });
         Box::pin(self.learn_squash(&session)).await?;
@@ -290,53 +304,6 @@ impl Master {
     /// Takes the latest session's grant, whose roster is the starting point for events.
     pub(crate) fn take_grant(&self) -> Option<SessionGrant> {
         self.grant.lock().take()
-    }
-
-    /// Long-polls the master for events after number `after`.
-    pub(crate) async fn events(&self, session: &Session, after: u64) -> Result<Events, Error> {
-        let (id, seen) = (session.id, self.seen_index.load(Ordering::Acquire));
-        // The master replies within a third of the term; the rest allows for the network.
-        let wait = session.timing.session / 3 + Duration::from_secs(3);
-        let Ok((target, link)) = self.dial(Lane::Events).await else {
-            self.is_linked.store(false, Ordering::Relaxed);
-            return Err(self.timed_out("events", wait, "no link to the master"));
-        };
-        let source = self.activity.lock().as_ref().and_then(Weak::upgrade);
-        let report = source.and_then(|source| source.report());
-        let sent = self.clock.monotonic();
-        let round = self.backlog.fenced();
-        let polling = link.client.events(within(wait), id, after, seen, report);
-        let reply = target
-            .call(self.unless_restored((&link, wait), id, polling))
-            .await;
-        self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
-        match reply {
-            Ok(Ok(events)) => {
-                self.note_log_synced(events.synced_index);
-                self.lease.note_events(&events, self.clock.monotonic());
-                match events.events.contains(&Event::ForgetAll) {
-                    // The master does not wait for this invalidation, so the renewal must not
-                    // extend the stale cache.
-                    true => *self.withheld.lock() = Some((sent, events.last)),
-                    false => self.renew_lease(session, sent),
-                }
-                self.time.sample(events.now, sent, self.clock.monotonic());
-                self.note_accepted(seen, events.synced_index);
-                Ok(events)
-            }
-            Ok(Err(FsError::SessionEnded(_))) => {
-                self.end(session);
-                Err(Error::SessionLost)
-            }
-            Ok(Err(error)) => {
-                self.note_refusal(session, round, &error);
-                Err(error.into())
-            }
-            Err(error) => {
-                self.pool.drop_link(&target.addresses);
-                Err(self.timed_out("events", wait, &error.to_string()))
-            }
-        }
     }
 
     /// Reports that all writes before event `number` are committed. If the report is lost, the
@@ -414,16 +381,6 @@ impl Master {
             async move { client.view(context, session, inode, part, heard).await }
         };
         self.ask(drain::VIEW, inode, view).await
-    }
-
-    /// Marks the events up to `number` as processed. The next view request or poll reports that.
-    pub(crate) fn note_heard(&self, session: &Session, number: u64) {
-        self.heard.store(number, Ordering::Release);
-        self.lease.note_heard(number);
-        let withheld = self.withheld.lock().take_if(|(_, last)| *last <= number);
-        if let Some((sent, _)) = withheld {
-            self.renew_lease(session, sent);
-        }
     }
 
     /// Changes whenever a request must dial, or its link breaks.
@@ -517,7 +474,10 @@ impl Master {
         F: Fn(Revised<MasterClient>, Context) -> Answer,
         Answer: Future<Output = Result<Result<T, FsError>, RpcError>>,
     {
-        let timeout = self.settings.operation_timeout;
+        let mut timeout = self.settings.operation_timeout;
+        if self.filesystem.get().is_none() && self.is_brief.load(Ordering::Relaxed) {
+            timeout = timeout.min(FIRST_ANSWER_MAX);
+        }
         let until = Instant::now() + timeout;
         let mut backoff = BACKOFF.0;
         let row = self.waits.write(Wait::Master { what, why: None });

@@ -30,6 +30,8 @@ pub(crate) struct Session {
     pub(super) synced: AtomicU64,
     /// Whether the session renews its caches for the short term of a group of masters.
     pub(super) has_short_leases: AtomicBool,
+    /// Whether its lease term is brief, under any leader.
+    pub(super) is_brief: bool,
     /// The epoch of the last leader that knows that the session checks the replies to its queries.
     pub(super) confirmed_epoch: AtomicU64,
 }

@@ -26,7 +26,7 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
     use {MasterRequest as Call, MasterResponse as To};
     match request {
         // A renewal counts from the sending of its request.
-        Call::Events { .. } => Proof::AfterRequest,
+        Call::Events { .. } | Call::BriefEvents { .. } => Proof::AfterRequest,
         Call::Lookup { session, .. }
         | Call::Getattr { session, .. }
         | Call::View { session, .. }

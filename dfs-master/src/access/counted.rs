@@ -21,6 +21,7 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::Distances { session, .. }
         | Asked::EpochTimes { session }
         | Asked::Events { session, .. }
+        | Asked::BriefEvents { session, .. }
         | Asked::ShortenLeases { session }
         | Asked::Watch { session, .. }
         | Asked::DescribeMount { session, .. }

@@ -45,9 +45,13 @@ impl MasterService {
         }
         // A timeout is no error: the reply still renews the session. A newly confirmed session is
         // waiting for that reply, so it gets one immediately.
-        let is_short = leader.sessions.table.lock().has_short_leases(session);
+        let (is_short, is_brief) = {
+            let table = leader.sessions.table.lock();
+            (table.has_short_leases(session), table.is_brief(session))
+        };
         let hang = match (confirms, is_short || leader.host.group.is_replicated()) {
             (true, _) => Duration::ZERO,
+            _ if is_brief => leader.timing().brief().poll(),
             (false, true) => leader.timing().shortened().poll(),
             (false, false) => leader.timing().poll(),
         };

@@ -100,6 +100,17 @@ impl Master for MasterService {
         Ok(())
     }
 
+    async fn brief_events(
+        self,
+        _: Context,
+        session: SessionId,
+        after: u64,
+        seen: u64,
+    ) -> Result<Events, FsError> {
+        self.leader.sessions.table.lock().note_brief(session);
+        self.poll(session, after, seen, None).await
+    }
+
     async fn shorten_leases(self, _: Context, session: SessionId) -> Result<(), FsError> {
         self.check(session).await?;
         self.leader.act(Act::ShortenLeases(session)).await?;

@@ -33,6 +33,7 @@ pub(crate) async fn preloaded(leadership: &Leadership, request: Call) -> Result<
         // A session must stay alive beside a slow disk.
         Call::OpenSession { .. }
         | Call::Events { .. }
+        | Call::BriefEvents { .. }
         | Call::Committed { .. }
         | Call::ShareAhead { .. }
         | Call::Confirm { .. }

@@ -21,6 +21,8 @@ use std::{collections::BTreeMap, time::Duration};
 const HOUR: Duration = Duration::from_secs(3600);
 /// The silence after which a dormant session ends. Only the time under a leader counts.
 const DORMANT_MAX: Duration = HOUR.saturating_mul(24);
+/// The same for a brief session, whose program has most likely been killed.
+const BRIEF_DORMANT_MAX: Duration = Duration::from_secs(300);
 
 /// The hours of each dormant session under earlier leaders.
 #[derive(Debug, Default)]
@@ -84,6 +86,8 @@ pub(crate) async fn expire(
         }
         let why = if silence > DORMANT_MAX {
             "was silent for a day"
+        } else if silence > BRIEF_DORMANT_MAX && table.lock().is_brief(*session) {
+            "of a program was silent for five minutes"
         } else if rows
             .iter()
             .any(|(id, new)| id > session && replaces(new, row))

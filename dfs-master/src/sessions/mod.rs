@@ -7,6 +7,7 @@ mod ahead;
 mod claim_queues;
 mod deadlock;
 mod drain;
+mod entry;
 mod expiry;
 mod footprint;
 mod grace;

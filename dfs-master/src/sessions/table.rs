@@ -5,52 +5,17 @@
 //! that was opened under an earlier leader. A *dormant* session has been silent for a term. It
 //! retains its leases and locks, but no other session waits for it.
 
+use super::entry::SessionEntry;
 use dfs_proto::{
     id::{COUNTER_BITS, InodeId, SessionId},
     session::Event,
-    timing::Timing,
+    timing::{BRIEF_LEASE_EXPIRY, Timing},
 };
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
     time::Duration,
 };
 use tokio::sync::watch;
-
-/// Maximum queued events per session; on overflow the session invalidates its whole cache instead.
-const EVENTS_MAX: usize = 10_000;
-
-struct SessionEntry {
-    /// Its end is proposed, and not yet applied (M7).
-    is_ending: bool,
-    /// It caches only for a short lease after each renewal.
-    has_short_leases: bool,
-    /// It has a reply confirmed unless its lease covers the reply (M1).
-    checks_replies: bool,
-    renewed: Duration,
-    /// The part of the lease wait that had passed at the election (M6). A renewal ends it.
-    waited: Duration,
-    /// Whether the log may have the session as dormant.
-    dormant: bool,
-    /// Whether the log may have the session as lapsed.
-    may_have_lapsed: bool,
-    /// The event that voids the caches of which this leader has no record.
-    forgets_at: u64,
-    /// The oldest recall of a write lease that a request waits for, and since when.
-    awaited: Option<(u64, Duration)>,
-    /// Whether the session is new, or has reported its log position to this leader.
-    known: watch::Sender<bool>,
-    /// Whether the session has committed its writes from earlier epochs.
-    committed: bool,
-    /// Files that other sessions began to write before this one had committed.
-    overtaken: BTreeSet<InodeId>,
-    /// Whether the session has also invalidated its cache from earlier epochs.
-    confirmed: bool,
-    /// Unacknowledged events with their numbers, oldest first.
-    events: VecDeque<(u64, Event)>,
-    last: watch::Sender<u64>,
-    /// The last event acknowledged.
-    heard: watch::Sender<u64>,
-}
 
 /// Whether a session has acknowledged an event.
 #[derive(Debug)]
@@ -212,6 +177,7 @@ impl SessionTable {
             SessionEntry {
                 is_ending: false,
                 has_short_leases: false,
+                is_brief: false,
                 checks_replies: false,
                 renewed: now,
                 waited: Duration::ZERO,
@@ -292,6 +258,18 @@ impl SessionTable {
         if let Some(entry) = self.session_table.get_mut(&session) {
             entry.has_short_leases = true;
         }
+    }
+
+    /// Records that a session is brief.
+    pub fn note_brief(&mut self, session: SessionId) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            entry.is_brief = true;
+        }
+    }
+
+    /// Whether a session has reported to this leader that it is brief.
+    pub fn is_brief(&self, session: SessionId) -> bool {
+        (self.session_table.get(&session)).is_some_and(|entry| entry.is_brief)
     }
 
     /// Records whether a session's process checks the replies to its queries.
@@ -512,7 +490,10 @@ impl SessionTable {
         let Some(session_entry) = self.session_table.get(&session) else {
             return Heard::Yes;
         };
-        let until = session_entry.renewed + timing.lease_expiry();
+        let until = match session_entry.is_brief {
+            true => session_entry.renewed + BRIEF_LEASE_EXPIRY,
+            false => session_entry.renewed + timing.lease_expiry(),
+        };
         match (*session_entry.heard.borrow() >= number, now >= until) {
             (true, _) => Heard::Yes,
             (false, true) => Heard::Silent,
@@ -565,33 +546,6 @@ impl SessionTable {
         self.session_table
             .get(&session)
             .map(|session_entry| session_entry.last.subscribe())
-    }
-}
-
-impl SessionEntry {
-    fn is_dormant(&self, timing: Timing, now: Duration) -> bool {
-        self.dormant && now.saturating_sub(self.renewed) >= timing.session
-    }
-
-    fn awaited_since(&self) -> Option<Duration> {
-        let (number, since) = self.awaited?;
-        (*self.heard.borrow() < number).then_some(since)
-    }
-
-    fn push(&mut self, event: Event) -> u64 {
-        let number = *self.last.borrow() + 1;
-        if self.events.len() >= EVENTS_MAX {
-            self.events.clear();
-            self.events.push_back((number, Event::ForgetAll));
-        }
-        // Only the newest roster matters.
-        if matches!(event, Event::Roster(_)) {
-            self.events
-                .retain(|(_, older)| !matches!(older, Event::Roster(_)));
-        }
-        self.events.push_back((number, event));
-        self.last.send_replace(number);
-        number
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the session table.
 
 use super::*;
+use crate::sessions::entry::EVENTS_MAX;
 use dfs_proto::id::BlockId;
 
 const SESSION: SessionId = SessionId(5);

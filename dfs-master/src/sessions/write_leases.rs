@@ -21,6 +21,7 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     session::Event,
+    timing::BRIEF_LEASE,
     view::View,
 };
 use std::{pin::pin, time::Duration};
@@ -252,7 +253,11 @@ impl Sessions {
         number: u64,
         contested: Option<InodeId>,
     ) {
-        let soon = self.now() + self.check_lapse(writer).map_or(Duration::ZERO, |()| NOTICE);
+        let notice = match self.table.lock().is_brief(writer) {
+            true => BRIEF_LEASE / 2,
+            false => NOTICE,
+        };
+        let soon = self.now() + self.check_lapse(writer).map_or(Duration::ZERO, |()| notice);
         loop {
             let now = self.now();
             let (heard, late, is_dormant) = {
@@ -270,7 +275,7 @@ impl Sessions {
                     let wait = until.min(late).saturating_sub(now);
                     let _ = timeout(wait, change.changed()).await;
                 }
-                Heard::Silent if now < soon && !is_dormant => sleep(NOTICE / 10).await,
+                Heard::Silent if now < soon && !is_dormant => sleep(notice / 10).await,
                 Heard::Silent => {
                     let lapsed = match contested {
                         Some(file) => self.take_locks(writer, file).await,

@@ -263,4 +263,10 @@ pub trait Master {
         change: Change,
         after: u64,
     ) -> Result<(Logged<Changed>, bool), FsError>;
+
+    /// Like `events`, for a session that has never used a lease for longer than [`BRIEF_LEASE`]. Needs
+    /// revision 19.
+    ///
+    /// [`BRIEF_LEASE`]: crate::timing::BRIEF_LEASE
+    async fn brief_events(session: SessionId, after: u64, seen: u64) -> Result<Events, FsError>;
 }

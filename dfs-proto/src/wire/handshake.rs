@@ -82,6 +82,8 @@ pub const PREVIEW_REVISION: u8 = 17;
 pub const AHEAD_REVISION: u8 = 18;
 /// The first revision with named facts, and with the times of scrubs.
 pub const FACTS_REVISION: u8 = 19;
+/// The first revision with brief sessions.
+pub const BRIEF_REVISION: u8 = 19;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

@@ -90,6 +90,7 @@ impl Master {
             .fetch_or(is_group, Ordering::AcqRel)
             || is_group
         {
+            _ if session.is_brief => session.timing.brief().lease,
             true => session.timing.short_lease(),
             false => session.timing.lease,
         }

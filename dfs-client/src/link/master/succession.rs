@@ -75,6 +75,7 @@ impl Master {
             can_lose_locks: false.into(),
             confirmed_epoch: 0.into(),
             has_short_leases: record.has_short_leases.into(),
+            is_brief: false,
         })
     }
 

@@ -7,7 +7,7 @@ use dfs_proto::{
     error::FsError,
     id::{BlockId, InodeId, SessionId},
     service::{MasterResponse, PastAnswer, Taken},
-    session::{Event, acquire::Acquired, space::SpaceGrant},
+    session::{Event, Events, acquire::Acquired, space::SpaceGrant},
 };
 
 /// The context of one reply.
@@ -36,7 +36,7 @@ impl Reply<'_> {
                 grant.read_only = bounds.rights.read_only;
                 grant.squash = bounds.rights.squash;
             }
-            To::Events(Ok(batch)) => batch.events.iter_mut().for_each(|one| self.event(one)),
+            To::Events(result) | To::BriefEvents(result) => self.events(result),
             To::ShareAhead(Ok(asked)) => asked.iter_mut().for_each(outward),
             To::Statfs(Ok(space)) => bounds.own_space(self.subject.unwrap_or(bounds.root()), space),
             To::Change(result) => self.change(result),
@@ -77,7 +77,6 @@ impl Reply<'_> {
             To::Pin(result) => self.logged(result, |()| {}),
             To::TestLock(result) => self.logged(result, |_| {}),
             To::OpenSession(Err(error))
-            | To::Events(Err(error))
             | To::ShareAhead(Err(error))
             | To::Statfs(Err(error))
             | To::Late(Err(error))
@@ -110,6 +109,13 @@ impl Reply<'_> {
                 }
                 translate(&mut logged.answer);
             }
+            Err(error) => self.bounds.outward_error(error),
+        }
+    }
+
+    fn events(self, result: &mut Result<Events, FsError>) {
+        match result {
+            Ok(batch) => batch.events.iter_mut().for_each(|one| self.event(one)),
             Err(error) => self.bounds.outward_error(error),
         }
     }

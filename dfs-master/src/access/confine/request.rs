@@ -68,6 +68,7 @@ impl Bounds<'_> {
             | Call::ShortenLeases { .. }
             | Call::Holdings { .. } => return Ok(None),
             Call::Events { activity, .. } => return Ok(self.admit_poll(activity.as_mut())),
+            Call::BriefEvents { .. } => return Ok(self.admit_poll(None)),
             Call::ShareAhead { shared, .. } => return Ok(self.admit_shared(shared)),
             Call::Change { ticket, change } | Call::Create { ticket, change, .. } => {
                 return self.admit_once(*ticket, change).map(|()| None);

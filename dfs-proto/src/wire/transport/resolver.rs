@@ -13,10 +13,13 @@ use std::{collections::HashMap, future::Future, io, net::SocketAddr, sync::Arc};
 /// The addresses of a name, or the lookup error.
 type Answer = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
+/// A process and a name. After a fork, no thread of the child would finish the parent's lookup.
+type Question = (u32, String);
+
 /// Lookups in progress, and results not yet consumed.
 #[derive(Default)]
 pub(super) struct Resolver {
-    open: Mutex<HashMap<String, Shared<BoxFuture<'static, Answer>>>>,
+    open: Mutex<HashMap<Question, Shared<BoxFuture<'static, Answer>>>>,
 }
 
 impl Resolver {
@@ -26,6 +29,7 @@ impl Resolver {
     where
         F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     {
+        let question = (std::process::id(), name.to_owned());
         let lookup = {
             let mut open = self.open.lock();
             let begin = || {
@@ -33,13 +37,16 @@ impl Resolver {
                 let answer = async { task.await.unwrap_or_else(|e| Err(io::Error::other(e))) };
                 answer.map(|found| found.map_err(Arc::new)).boxed().shared()
             };
-            open.entry(name.to_owned()).or_insert_with(begin).clone()
+            open.entry(question.clone()).or_insert_with(begin).clone()
         };
         let answer = lookup.clone().await;
         let mut open = self.open.lock();
         // Another caller may already have started the next lookup.
-        if open.get(name).is_some_and(|other| other.ptr_eq(&lookup)) {
-            open.remove(name);
+        if open
+            .get(&question)
+            .is_some_and(|other| other.ptr_eq(&lookup))
+        {
+            open.remove(&question);
         }
         answer
     }

@@ -88,6 +88,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] AwaitLock { session, inode, wish }
         [Client] Batch { ticket, changes: vec![] }
         [Client] Committed { session, number: 0 }
+        [Client] BriefEvents { session, after: 0, seen: 0 }
         [Client] ShareAhead { session, shared: vec![] }
         [Client] ShortenLeases { session }
         [Client] Confirm { session }

@@ -1,0 +1,86 @@
+//! The long poll that renews the session and its lease, and delivers events.
+
+use super::{Lane, Master};
+
+use crate::{error::Error, link::session::Session};
+use dfs_proto::{
+    error::FsError,
+    session::{Event, Events},
+    wire::{BRIEF_REVISION, within},
+};
+use std::{
+    sync::{Weak, atomic::Ordering},
+    time::Duration,
+};
+
+impl Master {
+    /// Long-polls the master for events after number `after`.
+    pub(crate) async fn events(&self, session: &Session, after: u64) -> Result<Events, Error> {
+        let (id, seen) = (session.id, self.seen_index.load(Ordering::Acquire));
+        // The master replies within a third of the term; the rest allows for the network.
+        let wait = session.timing.session / 3 + Duration::from_secs(3);
+        let Ok((target, link)) = self.dial(Lane::Events).await else {
+            self.is_linked.store(false, Ordering::Relaxed);
+            return Err(self.timed_out("events", wait, "no link to the master"));
+        };
+        let source = self.activity.lock().as_ref().and_then(Weak::upgrade);
+        let report = source.and_then(|source| source.report());
+        let sent = self.clock.monotonic();
+        let round = self.backlog.fenced();
+        let polling = async {
+            match session.is_brief && link.revision >= BRIEF_REVISION {
+                true => {
+                    link.client
+                        .brief_events(within(wait), id, after, seen)
+                        .await
+                }
+                false => {
+                    link.client
+                        .events(within(wait), id, after, seen, report)
+                        .await
+                }
+            }
+        };
+        let reply = target
+            .call(self.unless_restored((&link, wait), id, polling))
+            .await;
+        self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
+        match reply {
+            Ok(Ok(events)) => {
+                self.note_log_synced(events.synced_index);
+                self.lease.note_events(&events, self.clock.monotonic());
+                match events.events.contains(&Event::ForgetAll) {
+                    // The master does not wait for this invalidation, so the renewal must not
+                    // extend the stale cache.
+                    true => *self.withheld.lock() = Some((sent, events.last)),
+                    false => self.renew_lease(session, sent),
+                }
+                self.time.sample(events.now, sent, self.clock.monotonic());
+                self.note_accepted(seen, events.synced_index);
+                Ok(events)
+            }
+            Ok(Err(FsError::SessionEnded(_))) => {
+                self.end(session);
+                Err(Error::SessionLost)
+            }
+            Ok(Err(error)) => {
+                self.note_refusal(session, round, &error);
+                Err(error.into())
+            }
+            Err(error) => {
+                self.pool.drop_link(&target.addresses);
+                Err(self.timed_out("events", wait, &error.to_string()))
+            }
+        }
+    }
+
+    /// Marks the events up to `number` as processed. The next view request or poll reports that.
+    pub(crate) fn note_heard(&self, session: &Session, number: u64) {
+        self.heard.store(number, Ordering::Release);
+        self.lease.note_heard(number);
+        let withheld = self.withheld.lock().take_if(|(_, last)| *last <= number);
+        if let Some((sent, _)) = withheld {
+            self.renew_lease(session, sent);
+        }
+    }
+}
