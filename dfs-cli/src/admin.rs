@@ -6,6 +6,8 @@ mod paths;
 pub(crate) mod patience;
 pub(crate) mod retry;
 
+pub(crate) use dfs_client::tree::this_user;
+
 use crate::{
     args,
     failure::{Cause, Failure, NO_REPLY},
@@ -18,16 +20,16 @@ use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
     id::{InodeId, MinionId},
+    service::Status,
     service::{AdminClient, Condition, Fleet, GroupStatus, Hindrances, LastCopies, MachineStatus},
     service::{POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
-    service::{Status, User},
     wire::{Address, Client, GROUP_REVISION, Keyring, Revised, within},
     wire::{MACHINES_REVISION, SIZE_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
 use nix::{
     errno::Errno,
-    unistd::{AccessFlags, Gid, access, getegid, geteuid, getgroups},
+    unistd::{AccessFlags, access, geteuid},
 };
 use std::{path::Path, time::Duration};
 use tarpc::client::RpcError;
@@ -568,16 +570,6 @@ impl Admin {
                 asked: self.masters.because.clone(),
             }),
         }
-    }
-}
-
-/// The credentials of this process.
-pub(crate) fn this_user() -> User {
-    let groups = getgroups().unwrap_or_default();
-    User {
-        uid: geteuid().as_raw(),
-        gid: getegid().as_raw(),
-        groups: groups.into_iter().map(Gid::as_raw).collect(),
     }
 }
 

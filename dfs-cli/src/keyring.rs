@@ -34,10 +34,7 @@ pub(crate) fn keyring_for(master: &Address) -> &'static Keyring {
 
 /// Like [`keyring_for`], with the defaults of a mount, because only a client may open a session.
 pub(crate) fn select_client(masters: &[Address]) -> &'static Keyring {
-    KEYRING.get_or_init(|| match masters.first().and_then(clusters::quickstart_of) {
-        Some(folder) => Keyring::watch(vec![folder.join("identity/client")]),
-        None => identity::keyring(None, Role::Client).unwrap_or_default(),
-    })
+    KEYRING.get_or_init(|| clusters::client_keyring(masters.first()))
 }
 
 /// The selected identity, or else this user's or this machine's.

@@ -5,7 +5,6 @@ use crate::{
     failure::Failure,
     keyring,
     mounts::{self, Mount, clusters},
-    network::MASTER_PORT,
 };
 use dfs_proto::{
     mount::{SNAPDIR, with_ports},
@@ -84,16 +83,9 @@ pub(crate) fn chosen(named: &args::Master) -> Option<Result<Masters, Failure>> {
     })
 }
 
-/// The joined cluster, else the default address if a process listens there, else the only cluster
-/// of this machine.
+/// The only cluster of this machine.
 fn discovered(mounts: &[Mount]) -> Result<Masters, Failure> {
-    let default = [format!("127.0.0.1:{MASTER_PORT}")];
-    let mut found = Vec::from_iter(clusters::joined(keyring::selected().as_deref()));
-    if found.is_empty() && !clusters::listens_on_loopback(MASTER_PORT) {
-        found.extend(clusters::discover(mounts));
-    }
-    match &found[..] {
-        [] => some(&default, "it is the default".to_owned()),
+    match &clusters::of_this_machine(keyring::selected().as_deref(), mounts)[..] {
         [(master, origin)] => {
             let listed: Vec<String> = master.split(',').map(str::to_owned).collect();
             some(&listed, origin.clone())

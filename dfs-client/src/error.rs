@@ -1,10 +1,14 @@
-//! The client's error type. The calling program maps it to an errno or a message.
+//! The client's error type. A mount maps it to an errno, and other programs to an `io::Error`.
 
+use dfs_host::settings::show_bytes;
 use dfs_proto::{
     error::FsError,
     id::{BlockId, FilesystemId, InodeId},
 };
-use std::time::Duration;
+use std::{
+    io::{self, ErrorKind},
+    time::Duration,
+};
 
 /// The reason why a file system call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,12 +64,65 @@ pub enum Error {
     ShutDown,
 }
 
+impl From<Error> for io::Error {
+    fn from(error: Error) -> io::Error {
+        let kind = match &error {
+            Error::Refused(FsError::NotFound | FsError::Stale(_)) => {
+                return nix::errno::Errno::ENOENT.into();
+            }
+            Error::Refused(FsError::Exists) => ErrorKind::AlreadyExists,
+            Error::Refused(FsError::NotPermitted | FsError::Denied(_)) => {
+                ErrorKind::PermissionDenied
+            }
+            Error::Refused(FsError::NotDirectory) => ErrorKind::NotADirectory,
+            Error::Refused(FsError::IsDirectory) => ErrorKind::IsADirectory,
+            Error::Refused(FsError::NotEmpty) => ErrorKind::DirectoryNotEmpty,
+            Error::Refused(FsError::Invalid(_)) => ErrorKind::InvalidInput,
+            Error::Refused(FsError::Name(_) | FsError::TooLong(_)) => ErrorKind::InvalidFilename,
+            Error::Refused(FsError::TooManyLinks) => ErrorKind::TooManyLinks,
+            Error::Refused(FsError::FileTooLarge) => ErrorKind::FileTooLarge,
+            Error::Refused(FsError::CrossesQuota) => ErrorKind::CrossesDevices,
+            Error::Refused(FsError::NoSpace(_)) => ErrorKind::StorageFull,
+            Error::Refused(FsError::ReadOnly(_)) => ErrorKind::ReadOnlyFilesystem,
+            Error::Refused(FsError::QuotaOfBytes { limit, .. }) => {
+                return over_quota(&show_bytes(*limit));
+            }
+            Error::Refused(FsError::QuotaOfInodes { limit, .. }) => {
+                return over_quota(&format!("{limit} inodes"));
+            }
+            Error::Refused(FsError::TooFewMinions { .. }) | Error::TimedOut { .. } => {
+                ErrorKind::TimedOut
+            }
+            Error::Refused(_) | Error::NoReplica { .. } => ErrorKind::Other,
+            Error::HandleLost(_) => {
+                let why = "other work has overtaken this program during a pause; repeat it, and see `dfs conflicts`";
+                return io::Error::new(ErrorKind::NotConnected, why);
+            }
+            Error::SessionLost
+            | Error::PerhapsUnsynced(_)
+            | Error::NotAnAddress(_)
+            | Error::OtherFilesystem { .. }
+            | Error::Unfitting(_)
+            | Error::Interrupted
+            | Error::ShutDown => ErrorKind::NotConnected,
+        };
+        io::Error::new(kind, error)
+    }
+}
+
+fn over_quota(limit: &str) -> io::Error {
+    let why = format!(
+        "it exceeds a quota of {limit}, in which a replaced file counts until the end; see `dfs quota show`"
+    );
+    io::Error::new(ErrorKind::QuotaExceeded, why)
+}
+
 /// Why a session cannot pass from one process to the next.
 #[derive(Debug, thiserror::Error)]
 pub enum HandoverError {
     /// The journal cannot be read.
     #[error(transparent)]
-    Journal(#[from] std::io::Error),
+    Journal(#[from] io::Error),
     /// The cluster has not stored some acknowledged changes.
     #[error("some changes have not reached the cluster")]
     Unsent,

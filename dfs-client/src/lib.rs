@@ -1,7 +1,9 @@
 //! The dfs client library: a session with the master, caches, and the read and write paths.
 //!
-//! [`Dfs`] has one method per file system call, in terms of inodes, names and bytes. It uses no
-//! FUSE types or errno values, so a mount, a gateway or a tool can build on it.
+//! Most programs want [`FileSystem`], which works by path like `std::fs`.
+//!
+//! Below it, [`Dfs`] has one asynchronous method per file system call, in terms of inodes, names and
+//! bytes. It checks no permissions and uses no FUSE types, so a mount or a gateway can build on it.
 
 mod cache;
 mod cache_holder;
@@ -11,6 +13,7 @@ mod file;
 mod fs;
 mod link;
 mod outbox;
+mod path;
 mod program;
 mod read;
 mod record;
@@ -38,6 +41,9 @@ pub use fs::{
 
 pub use link::{ActivitySource, Wait};
 pub use outbox::{SavedChanges, saved_changes};
+#[doc(hidden)]
+pub use path::parts as tree;
+pub use path::{DirEntry, File, FileSystem, Metadata, Mode, Options};
 pub use program::Program;
 pub use settings::Settings;
 

@@ -7,6 +7,7 @@ pub mod board;
 pub mod boot;
 pub mod buffers;
 pub mod clock;
+pub mod clusters;
 pub mod disk;
 pub mod fdstore;
 pub mod folder;

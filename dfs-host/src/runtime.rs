@@ -34,6 +34,11 @@ pub fn run<E: Display>(
 /// A single thread avoids cross-thread hand-offs, which do not pay off on a small machine. A
 /// request then wakes one thread instead of two or three.
 pub fn runtime(threads: Option<u16>) -> io::Result<Runtime> {
+    builder(threads).build()
+}
+
+/// The builder of [`runtime`].
+pub fn builder(threads: Option<u16>) -> Builder {
     let threads = threads.map_or_else(default_threads, usize::from);
     let mut builder = match threads {
         1 => Builder::new_current_thread(),
@@ -42,7 +47,8 @@ pub fn runtime(threads: Option<u16>) -> io::Result<Runtime> {
     if threads > 1 {
         builder.worker_threads(threads);
     }
-    builder.on_thread_start(unpin).enable_all().build()
+    builder.on_thread_start(unpin).enable_all();
+    builder
 }
 
 /// Half of the processors, from 1 to 8.

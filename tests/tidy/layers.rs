@@ -138,7 +138,9 @@ const LAYERS: &[(&str, Layers)] = &[
             ),
             (
                 1,
-                &["board", "fdstore", "journal", "loan", "monitor", "report"],
+                &[
+                    "board", "clusters", "fdstore", "journal", "loan", "monitor", "report",
+                ],
             ),
             (2, &["lib"]),
         ],
@@ -237,7 +239,8 @@ const LAYERS: &[(&str, Layers)] = &[
             (4, &["read", "write"]),
             (5, &["file"]),
             (6, &["tasks"]),
-            (7, &["fs", "lib"]),
+            (7, &["fs"]),
+            (8, &["path", "lib"]),
         ],
     ),
     (

@@ -3,7 +3,6 @@
 //! Only [`snapdir`] accesses a dfs mount, so a dead mount blocks no other function here.
 
 mod ask;
-pub(crate) mod clusters;
 mod command;
 pub(crate) mod daemon;
 pub(crate) mod relay;
@@ -13,7 +12,10 @@ pub(crate) mod saved;
 pub(crate) use {
     ask::{State, ask},
     command::{run, waiting},
-    dfs_host::procfs::mounts::{Mount, all},
+    dfs_host::{
+        clusters,
+        procfs::mounts::{Mount, all, mount_of},
+    },
 };
 
 use crate::failure::{Failure, machine};
@@ -42,12 +44,6 @@ pub(crate) fn snapdir(point: &Path) -> OsString {
         Ok(len @ 1..) => OsString::from_vec(name[..len].to_vec()),
         _ => SNAPDIR.into(),
     }
-}
-
-/// Returns the mount that contains an absolute, link-free path: the deepest, then the newest.
-pub(crate) fn mount_of<'a>(path: &Path, mounts: &'a [Mount]) -> Option<&'a Mount> {
-    let above = mounts.iter().filter(|mount| path.starts_with(&mount.point));
-    above.max_by_key(|mount| mount.point.as_os_str().len())
 }
 
 /// Resolves an absolute path to a dfs mount and a path in its file system, if it leads into one.

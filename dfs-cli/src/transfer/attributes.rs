@@ -3,18 +3,17 @@
 //! Each step starts from the result of the last, because the caller or the target may be unable to keep an
 //! owner or an ACL. The permissions then narrow, so a copy is never open to more users than its source.
 
-use super::{
-    job::{Job, cannot},
-    rights::{Rights, for_anyone},
-    tree::{Inode, Stat, Update},
-};
+use super::job::{Job, cannot};
 use crate::text::printable;
 use bytes::Bytes;
+use dfs_client::tree::{
+    Inode, Rights, Stat, Update, acl_of, for_anyone, give, is_refusal, set_rights,
+};
 use dfs_proto::{
     attr::{AclKind, FileKind, SET_GROUP, SET_USER, XattrClass},
     service::User,
 };
-use std::io::{Error, ErrorKind, Result};
+use std::io::{Error, Result};
 
 /// The attributes that a copy takes from its source.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,11 +31,6 @@ pub(super) struct Model {
     pub(super) rights: Rights,
     /// The extended attributes other than the access ACL.
     xattrs: Vec<(Bytes, Bytes)>,
-}
-
-/// An inode's access ACL, or no bytes.
-pub(super) fn acl_of(inode: &dyn Inode) -> Result<Bytes> {
-    Ok(inode.xattr(AclKind::Access.name())?.unwrap_or_default())
 }
 
 impl Model {
@@ -181,30 +175,6 @@ impl Copier<'_> {
     }
 }
 
-/// Whether the caller may not make a change, or the file system cannot. A container may lack the ids.
-fn is_refusal(error: &Error) -> bool {
-    use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
-    [PermissionDenied, InvalidInput, Unsupported].contains(&error.kind())
-}
-
-/// Gives a copy the `wanted` owner and group, or else only the group, as far as the caller may.
-fn give(copy: &dyn Inode, wanted: Stat) -> Result<Stat> {
-    let new = copy.stat()?;
-    let [uid, gid] = [(wanted.uid, new.uid), (wanted.gid, new.gid)]
-        .map(|(id, present)| (id != present).then_some(id));
-    for uid in [uid, None].into_iter().filter(|uid| uid.or(gid).is_some()) {
-        match copy.update(&Update {
-            uid,
-            gid,
-            ..Update::default()
-        }) {
-            Err(error) if is_refusal(&error) => {}
-            given => return given,
-        }
-    }
-    Ok(new)
-}
-
 /// Sets the ACL of a copy with the permissions of the `old` file, and returns its mode. The group and the others
 /// lose their rights unless they may read the source.
 fn succeed(copy: &dyn Inode, new: Stat, source: &Model, old: &Model) -> Result<u16> {
@@ -219,11 +189,4 @@ fn succeed(copy: &dyn Inode, new: Stat, source: &Model, old: &Model) -> Result<u
         copy,
         &rights.with_mode(rights.mode & (0o700 | classes.sum::<u16>())),
     )
-}
-
-/// Replaces any inherited ACL, and returns the mode.
-fn set_rights(copy: &dyn Inode, rights: &Rights) -> Result<u16> {
-    let acl = Some(&rights.acl).filter(|acl| !acl.is_empty());
-    copy.set_xattr(AclKind::Access.name(), acl)
-        .map(|()| rights.mode)
 }

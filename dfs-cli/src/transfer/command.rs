@@ -179,7 +179,7 @@ async fn run(
         let work = move || {
             work(&shared, operands);
             for session in written.iter().filter(|_| writes) {
-                let synced = session.wait(session.dfs.sync_all());
+                let synced = session.client.wait(session.client.dfs.sync_all());
                 shared.report(synced.map_err(machine("make the changes durable")));
             }
             drop(running);
@@ -197,7 +197,7 @@ async fn run(
     let outcome = job.outcome();
     for session in &sessions {
         // Otherwise the session expires.
-        let _ = session.dfs.shutdown(FAREWELL).await;
+        let _ = session.client.dfs.shutdown(FAREWELL).await;
     }
     outcome
 }
@@ -210,10 +210,10 @@ async fn watch(job: &Job, sessions: &[Arc<Session>], timeout: Duration) {
     while job.check().is_ok() {
         sleep(WATCH_INTERVAL).await;
         for (session, (silence, stall, seen)) in sessions.iter().zip(&mut states) {
-            let progress = session.progress();
+            let progress = session.client.progress();
             // A narrow link delays the lease too, but moves data meanwhile.
             let is_stalled = progress.is_some() && progress == *seen;
-            *silence = count(*silence, is_stalled && session.dfs.is_cut_off());
+            *silence = count(*silence, is_stalled && session.client.dfs.is_cut_off());
             (*stall, *seen) = (count(*stall, is_stalled), progress);
             if *silence > timeout {
                 job.stop(Failure::Abandoned(session.masters.listed()));

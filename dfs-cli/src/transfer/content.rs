@@ -1,11 +1,12 @@
 //! Copies one file. The copy gets its name last, so it appears whole or not at all.
 
 use super::{
-    attributes::{Copier, Keep, Model, acl_of},
+    attributes::{Copier, Keep, Model},
+    entry::Entry,
     job::{Job, cannot},
-    tree::{Draft, Entry, Source, Update, check_regular, unless},
 };
 use crate::failure::Failure;
+use dfs_client::tree::{Draft, Source, Update, acl_of, check_regular, unless};
 use dfs_proto::attr::FileKind;
 use std::{
     fs::File,

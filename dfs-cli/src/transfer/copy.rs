@@ -3,14 +3,14 @@
 use super::{
     attributes::{Copier, Keep, Model},
     content::Content,
+    entry::{Entry, Folder},
     job::{Job, cannot},
     links::Links,
     local,
     operand::{Operand, Route},
-    rights::for_anyone,
-    tree::{Entry, Folder, Stat, Update, check_regular, draft_name, unless},
 };
 use crate::{admin::this_user, args::CopyOptions, failure::Failure};
+use dfs_client::tree::{Stat, Update, check_regular, draft_name, for_anyone, unless};
 use dfs_proto::{attr::FileKind, change::Make};
 use nix::errno::Errno;
 use parking_lot::Mutex;
@@ -86,7 +86,7 @@ fn copy_at_once(
     (taken, links): (&mut HashSet<String>, &Links),
 ) {
     let user = &match &target.route {
-        Route::Session(session, _) => session.user.clone(),
+        Route::Session(session, _) => session.client.user.clone(),
         Route::Local | Route::Mount => this_user(),
     };
     let is_tree = options.copies_trees();

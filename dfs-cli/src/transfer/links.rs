@@ -1,10 +1,11 @@
 //! Preserves hard links: the first name of a file gets a copy, and its other names link to that.
 
 use super::{
+    entry::{Entry, Trail},
     job::{Job, cannot},
-    tree::{Entry, Stat, Trail},
 };
 use crate::failure::Failure;
+use dfs_client::tree::Stat;
 use dfs_proto::time::Timestamp;
 use parking_lot::Mutex;
 use std::{

@@ -1,8 +1,8 @@
 //! The directories of this machine. Each call names one entry of an open directory, so no symbolic link
 //! can lead a walk elsewhere.
 
-use super::tree::{Directory, Draft, Inode, Source, Stat, Update, draft_name, unless};
 use bytes::Bytes;
+use dfs_client::tree::{Directory, Draft, Inode, Source, Stat, Update, draft_name, unless};
 use dfs_proto::{
     attr::{FileKind, MODE_MASK},
     change::Make,

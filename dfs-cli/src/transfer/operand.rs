@@ -1,13 +1,9 @@
 //! Resolves a path of the command line to an entry, as the kernel would.
 
-use super::{
-    cluster::Remote,
-    local::Local,
-    session::Session,
-    tree::{Directory, Entry, unless},
-};
+use super::{entry::Entry, local::Local, session::Session};
 use crate::{place::Place, text::printable};
-use dfs_proto::{attr::FileKind, name::Name};
+use dfs_client::tree::{Directory, LINKS_MAX, Remote, unless};
+use dfs_proto::name::Name;
 use nix::{
     errno::Errno,
     fcntl::{FcntlArg, OFlag, fcntl},
@@ -23,9 +19,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-
-/// Maximum number of symbolic links followed in one path.
-const LINKS_MAX: u32 = 40;
 
 /// A directory, and perhaps a name in it.
 type Found = (Arc<dyn Directory>, Option<Name>);
@@ -122,14 +115,15 @@ impl Operand {
             Route::Local => on_machine(self.typed.clone(), follow, false),
             Route::Mount => on_machine(self.typed.clone(), follow, true),
             Route::Session(session, place) => {
-                match in_cluster(Remote::root(session.clone()), place, follow || !is_named) {
+                let root = Remote::root(session.client.clone());
+                match root.resolve(&place.path, place.mounted.as_deref(), follow || !is_named) {
                     // A symbolic link may lead into a snapshot, which only the mount shows.
                     Err(error)
                         if error.kind() == ErrorKind::NotFound && place.mounted.is_some() =>
                     {
                         on_machine(self.typed.clone(), follow, true)
                     }
-                    found => found,
+                    found => found.map(|(parent, name)| (Arc::new(parent) as _, name)),
                 }
             }
         }?;
@@ -167,49 +161,4 @@ fn on_machine(mut path: PathBuf, follow: bool, is_durable: bool) -> Result<Found
         }
     }
     Err(Errno::ELOOP.into())
-}
-
-fn in_cluster(root: Arc<dyn Directory>, place: &Place, follow: bool) -> Result<Found> {
-    let reversed = |path: &[u8]| {
-        let names = path.rsplit(|byte| *byte == b'/');
-        Vec::from_iter(
-            names
-                .filter(|name| !matches!(name, [] | [b'.']))
-                .map(<[u8]>::to_vec),
-        )
-    };
-    let leads_out = || Error::other("the path leads out of the file system");
-    let (mut ahead, mut above, mut at, mut links) =
-        (reversed(&place.path), Vec::new(), root.clone(), 0);
-    while let Some(name) = ahead.pop() {
-        if name == b".." {
-            at = above.pop().ok_or_else(leads_out)?;
-            continue;
-        }
-        let (name, is_last) = (Name::new(&name).map_err(Error::other)?, ahead.is_empty());
-        let kind = unless(ErrorKind::NotFound, at.find(&name))?.map(|found| found.kind);
-        if kind != Some(FileKind::Symlink) || is_last && !follow {
-            if is_last {
-                return Ok((at, Some(name)));
-            }
-            above.push(at.clone());
-            at = at.enter(&name)?;
-            continue;
-        }
-        links += 1;
-        if links > LINKS_MAX {
-            return Err(Errno::ELOOP.into());
-        }
-        let target = at.read_link(&name)?;
-        let mut target = Path::new(OsStr::from_bytes(&target));
-        if target.is_absolute() {
-            let inside = place
-                .mounted
-                .as_ref()
-                .and_then(|point| target.strip_prefix(point).ok());
-            (target, above, at) = (inside.ok_or_else(leads_out)?, Vec::new(), root.clone());
-        }
-        ahead.extend(reversed(target.as_os_str().as_bytes()));
-    }
-    Ok((at, None))
 }

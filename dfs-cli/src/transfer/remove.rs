@@ -1,11 +1,12 @@
 //! Removes operands as rm(1) reads them. It follows no symbolic link, and asks no questions.
 
 use super::{
+    entry::Entry,
     job::{Job, cannot},
     operand::Operand,
-    tree::{Entry, unless},
 };
 use crate::args::RemoveOptions;
+use dfs_client::tree::unless;
 use dfs_proto::attr::FileKind;
 use std::io::{Error, ErrorKind, Result};
 

@@ -102,6 +102,12 @@ pub(crate) fn unescaped(field: &[u8]) -> OsString {
     OsString::from_vec(out)
 }
 
+/// Returns the mount that contains an absolute, link-free path: the deepest, then the newest.
+pub fn mount_of<'a>(path: &Path, mounts: &'a [Mount]) -> Option<&'a Mount> {
+    let above = mounts.iter().filter(|mount| path.starts_with(&mount.point));
+    above.max_by_key(|mount| mount.point.as_os_str().len())
+}
+
 /// Returns the topmost mount on `point`.
 pub fn at(point: &Path) -> io::Result<Option<Mount>> {
     Ok(topmost(all()?, point))

@@ -1,6 +1,7 @@
 //! `dfs put`, `dfs get`, `dfs cat` and `dfs rm`. Only the tests of `archive`, `mounted` and `rights` need FUSE.
 
 mod archive;
+mod library;
 mod mishaps;
 mod mounted;
 mod operands;

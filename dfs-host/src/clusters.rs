@@ -1,11 +1,12 @@
-//! Discovery of this machine's clusters, for commands that name no master.
+//! Discovery of this machine's clusters, for commands and programs that name no master.
 //!
 //! Reads local files only, so a dead master or mount cannot delay it.
 
-use super::Mount;
-use crate::network::MASTER_PORT;
-use dfs_host::{paths, settings::SettingsFile};
-use dfs_proto::wire::{Address, Remembered};
+use crate::{identity, paths, procfs::mounts::Mount, settings::SettingsFile};
+use dfs_proto::{
+    mount::MASTER_PORT,
+    wire::{Address, Keyring, Remembered},
+};
 use dfs_trust::Role;
 use std::{
     collections::BTreeMap,
@@ -17,10 +18,34 @@ use std::{
 /// TCP_LISTEN, as /proc/net/tcp prints it.
 const LISTENING: &str = "0A";
 
+/// The joined cluster, else the default address if a process listens there, else each cluster of this
+/// machine, else the default address. Each has its master addresses, and the reason for them.
+pub fn of_this_machine(identity: Option<&Path>, mounts: &[Mount]) -> Vec<(String, String)> {
+    let mut found = Vec::from_iter(joined(identity));
+    if found.is_empty() && !listens_on_loopback(MASTER_PORT) {
+        found.extend(discover(mounts));
+    }
+    if found.is_empty() {
+        found.push((
+            format!("127.0.0.1:{MASTER_PORT}"),
+            "it is the default".to_owned(),
+        ));
+    }
+    found
+}
+
+/// The identity of a client that names none. A quickstart cluster has its own.
+pub fn client_keyring(master: Option<&Address>) -> Keyring {
+    match master.and_then(quickstart_of) {
+        Some(folder) => Keyring::watch(vec![folder.join("identity/client")]),
+        None => identity::keyring(None, Role::Client).unwrap_or_default(),
+    }
+}
+
 /// The master addresses of each cluster, with the place that names them.
 ///
 /// An installed master hides all other clusters: its failure must not redirect commands to them.
-pub(crate) fn discover(mounts: &[Mount]) -> BTreeMap<String, String> {
+fn discover(mounts: &[Mount]) -> BTreeMap<String, String> {
     if let Some(installed) = master_in(&paths::master_data()) {
         return BTreeMap::from([installed]);
     }
@@ -42,13 +67,13 @@ pub(crate) fn discover(mounts: &[Mount]) -> BTreeMap<String, String> {
 
 /// Whether a mount belongs to this machine, and to root or the caller. Any user can mount with any
 /// source, and must not redirect the commands of other users.
-pub(crate) fn is_trusted(mount: &Mount) -> bool {
+pub fn is_trusted(mount: &Mount) -> bool {
     let caller = nix::unistd::geteuid().as_raw();
     [Some(0), Some(caller)].contains(&mount.user) && mount.point.starts_with(paths::rooted("/"))
 }
 
 /// The masters that `dfs init` or `dfs join` recorded for an identity, this user or this machine.
-pub(crate) fn joined(identity: Option<&Path>) -> Option<(String, String)> {
+pub fn joined(identity: Option<&Path>) -> Option<(String, String)> {
     let personal = || master_in(&paths::personal_identity()?);
     let recorded = identity
         .and_then(master_in)
@@ -75,7 +100,7 @@ fn installed_master() -> Option<(String, String)> {
 }
 
 /// The folder of the quickstart cluster whose master has this socket.
-pub(crate) fn quickstart_of(master: &Address) -> Option<PathBuf> {
+pub fn quickstart_of(master: &Address) -> Option<PathBuf> {
     let Address::Unix(socket) = master else {
         return None;
     };
@@ -102,14 +127,14 @@ fn socket_in(folder: &Path) -> Option<(String, String)> {
 }
 
 /// The default parent of the data folders of `dfs up`.
-pub(crate) fn state_folder() -> Option<PathBuf> {
+pub fn state_folder() -> Option<PathBuf> {
     let named = env::var_os("XDG_STATE_HOME").filter(|value| !value.is_empty());
     let in_home = || Some(env::home_dir()?.join(".local/state"));
     Some(named.map(PathBuf::from).or_else(in_home)?.join("dfs"))
 }
 
 /// The entries of [`state_folder`].
-pub(crate) fn default_folders() -> impl Iterator<Item = PathBuf> {
+pub fn default_folders() -> impl Iterator<Item = PathBuf> {
     let entries = state_folder().and_then(|state| fs::read_dir(state).ok());
     entries
         .into_iter()
@@ -146,7 +171,7 @@ fn master_in(folder: &Path) -> Option<(String, String)> {
 }
 
 /// Whether a process accepts connections at this port of 127.0.0.1.
-pub(crate) fn listens_on_loopback(port: u16) -> bool {
+fn listens_on_loopback(port: u16) -> bool {
     let loopback = u32::from_ne_bytes(Ipv4Addr::LOCALHOST.octets());
     let wanted = [
         format!("{loopback:08X}:{port:04X}"),

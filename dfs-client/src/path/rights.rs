@@ -1,6 +1,9 @@
-//! Narrows permissions, so that a copy with another group or without its ACL grants no extra access.
+//! Passes an owner and permissions on. A copy with another group or without its ACL grants no extra access.
 
+use super::tree::{Inode, Stat, Update};
 use bytes::Bytes;
+use dfs_proto::attr::AclKind;
+use std::io::{Error, ErrorKind, Result};
 
 /// The tags of an ACL's entries, from linux/posix_acl.h.
 const USER: u8 = 0x02;
@@ -14,9 +17,9 @@ const HEAD_BYTES: usize = 4;
 
 /// A mode with its access ACL, which may be empty. With an ACL, the mode's group bits are the mask.
 #[derive(Clone, Debug)]
-pub(super) struct Rights {
-    pub(super) mode: u16,
-    pub(super) acl: Bytes,
+pub struct Rights {
+    pub mode: u16,
+    pub acl: Bytes,
 }
 
 impl Rights {
@@ -47,7 +50,7 @@ impl Rights {
     }
 
     /// The rights after a chmod.
-    pub(super) fn with_mode(&self, mode: u16) -> Rights {
+    pub fn with_mode(&self, mode: u16) -> Rights {
         Rights {
             mode,
             ..self.with_entry(MASK, mode >> 3).with_entry(OTHERS, mode)
@@ -55,12 +58,12 @@ impl Rights {
     }
 
     /// The mode for a copy without the ACL. A user of a named entry then counts for the group or the others.
-    pub(super) fn flat(&self) -> u16 {
+    pub fn flat(&self) -> u16 {
         self.mode & (!0o77 | self.common(&[OWN_GROUP, USER]) << 3 | self.common(&[USER, GROUP]))
     }
 
     /// The rights for a copy with another group. Named entries stay.
-    pub(super) fn regrouped(&self) -> Rights {
+    pub fn regrouped(&self) -> Rights {
         if self.acl.is_empty() {
             return self.with_mode(for_anyone(self.mode));
         }
@@ -71,9 +74,45 @@ impl Rights {
 }
 
 /// The mode for a copy whose group bits serve other users than the source's. All get what all had.
-pub(super) fn for_anyone(mode: u16) -> u16 {
+pub fn for_anyone(mode: u16) -> u16 {
     let both = mode >> 3 & mode & 0o7;
     mode & !0o77 | both << 3 | both
+}
+
+/// An inode's access ACL, or no bytes.
+pub fn acl_of(inode: &dyn Inode) -> Result<Bytes> {
+    Ok(inode.xattr(AclKind::Access.name())?.unwrap_or_default())
+}
+
+/// Whether the caller may not make a change, or the file system cannot. A container may lack the ids.
+pub fn is_refusal(error: &Error) -> bool {
+    use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    [PermissionDenied, InvalidInput, Unsupported].contains(&error.kind())
+}
+
+/// Gives a copy the `wanted` owner and group, or else only the group, as far as the caller may.
+pub fn give(copy: &dyn Inode, wanted: Stat) -> Result<Stat> {
+    let new = copy.stat()?;
+    let [uid, gid] = [(wanted.uid, new.uid), (wanted.gid, new.gid)]
+        .map(|(id, present)| (id != present).then_some(id));
+    for uid in [uid, None].into_iter().filter(|uid| uid.or(gid).is_some()) {
+        match copy.update(&Update {
+            uid,
+            gid,
+            ..Update::default()
+        }) {
+            Err(error) if is_refusal(&error) => {}
+            given => return given,
+        }
+    }
+    Ok(new)
+}
+
+/// Replaces any inherited ACL, and returns the mode.
+pub fn set_rights(copy: &dyn Inode, rights: &Rights) -> Result<u16> {
+    let acl = Some(&rights.acl).filter(|acl| !acl.is_empty());
+    copy.set_xattr(AclKind::Access.name(), acl)
+        .map(|()| rights.mode)
 }
 
 #[cfg(test)]

@@ -4,16 +4,20 @@ use super::{
     session::Session,
     tree::{Directory, Draft, Inode, Source, Stat, Update, draft_name, unless},
 };
+use crate::{
+    file::Seek,
+    fs::{handle::OpenFile, open::Opened},
+};
 use bytes::Bytes;
-use dfs_client::{OpenFile, Seek};
 use dfs_proto::{
     attr::{AclKind, Attr, FileKind, SetAttr, SetTime},
-    change::{Make, RenameMode, XattrMode},
+    change::{Make, Remover, RenameMode, XattrMode},
     error::FsError,
     id::InodeId,
     mount::SNAPDIR,
     name::Name,
     service::User,
+    view::Entry,
 };
 use nix::errno::Errno;
 use std::{
@@ -27,24 +31,25 @@ use std::{
 const STICKY: u16 = 0o1000;
 
 /// An inode of a cluster.
-pub(super) struct Remote {
-    session: Arc<Session>,
-    inode: InodeId,
+#[derive(Clone)]
+pub struct Remote {
+    pub(super) session: Arc<Session>,
+    pub(super) inode: InodeId,
     /// An open file knows its attributes without the master.
     file: Option<Arc<OpenFile>>,
 }
 
 impl Remote {
-    pub(super) fn root(session: Arc<Session>) -> Arc<dyn Directory> {
+    pub fn root(session: Arc<Session>) -> Remote {
         let (inode, file) = (InodeId::ROOT, None);
-        Arc::new(Remote {
+        Remote {
             session,
             inode,
             file,
-        })
+        }
     }
 
-    fn other(&self, inode: InodeId, file: Option<&Arc<OpenFile>>) -> Remote {
+    pub(super) fn other(&self, inode: InodeId, file: Option<&Arc<OpenFile>>) -> Remote {
         let (session, file) = (self.session.clone(), file.cloned());
         Remote {
             session,
@@ -53,7 +58,7 @@ impl Remote {
         }
     }
 
-    fn attr(&self) -> Result<Attr> {
+    pub(super) fn attr(&self) -> Result<Attr> {
         let at = &self.session;
         let known = self.file.as_ref().map(|file| file.attr());
         known
@@ -74,7 +79,7 @@ impl Remote {
         [0, attr.uid].contains(&self.session.user.uid)
     }
 
-    fn require(&self, wanted: u16, attr: &Attr) -> Result<()> {
+    pub(super) fn require(&self, wanted: u16, attr: &Attr) -> Result<()> {
         let acl = match self.is_owner(attr) {
             true => Bytes::new(),
             false => self.acl_of(attr)?,
@@ -91,13 +96,17 @@ impl Remote {
         may.then_some(()).ok_or(Errno::EACCES.into())
     }
 
-    fn lookup(&self, name: &Name) -> Result<Attr> {
+    pub(super) fn lookup(&self, name: &Name) -> Result<Attr> {
         self.require(User::SEARCH, &self.attr()?)?;
-        self.session.wait(self.session.dfs.lookup(self.inode, name))
+        let at = &self.session;
+        match at.dfs.try_lookup(self.inode, name) {
+            Some(found) => Ok(found?),
+            None => at.wait(at.dfs.lookup(self.inode, name)),
+        }
     }
 
     /// Fails unless the caller may create, replace or remove this name.
-    fn check_change(&self, name: &Name) -> Result<()> {
+    pub(super) fn check_change(&self, name: &Name) -> Result<()> {
         let directory = self.attr()?;
         self.require(User::WRITE | User::SEARCH, &directory)?;
         let present = || unless(ErrorKind::NotFound, self.lookup(name));
@@ -113,7 +122,70 @@ impl Remote {
         Ok(())
     }
 
-    fn stat_of(&self, attr: &Attr) -> Stat {
+    pub(super) fn entries(&self) -> Result<Vec<Entry>> {
+        self.require(User::READ, &self.attr()?)?;
+        let (at, mut entries, mut after) = (&self.session, Vec::new(), Some(0));
+        while let Some(cookie) = after {
+            let page = at.wait(at.dfs.readdir(self.inode, cookie, u32::MAX, true))?;
+            after = page
+                .entries
+                .last()
+                .filter(|_| !page.complete)
+                .map(|last| last.cookie);
+            entries.extend(page.entries);
+        }
+        Ok(entries)
+    }
+
+    pub(super) fn open_to_read(&self, name: &Name) -> Result<Opened> {
+        let at = &self.session;
+        let open = |attr: Attr| {
+            at.wait(async {
+                loop {
+                    match at.dfs.open_to_read(attr.inode).await {
+                        // A pause has ended the session during this open, which changes nothing.
+                        Err(crate::error::Error::SessionLost) => {}
+                        opened => return opened,
+                    }
+                }
+            })
+        };
+        let opened = match unless(ErrorKind::NotFound, open(self.lookup(name)?))? {
+            Some(opened) => opened,
+            // Another client has just replaced the file.
+            None => {
+                let (attr, _pin) = at.wait(at.dfs.lookup_pinned(self.inode, name))?;
+                open(attr)?
+            }
+        };
+        self.require(User::READ, &opened.attr)?;
+        at.dfs.accessed(opened.attr.inode);
+        Ok(opened)
+    }
+
+    /// Names an unnamed file, in place of any other.
+    pub(super) fn link_over(&self, file: &Remote, name: &Name) -> Result<()> {
+        if unless(ErrorKind::AlreadyExists, self.link(file, name))?.is_some() {
+            return Ok(());
+        }
+        let temporary = draft_name();
+        self.link(file, &temporary)?;
+        let renamed = self.rename(&temporary, name);
+        renamed.inspect_err(|_| drop(self.remove(&temporary, FileKind::File)))
+    }
+
+    pub(super) fn remove_by(&self, name: &Name, kind: FileKind, remover: &Remover) -> Result<()> {
+        self.check_change(name)?;
+        let at = &self.session;
+        let remover = (!name.is_draft()).then(|| remover.clone());
+        match kind {
+            FileKind::Directory => at.wait(at.dfs.rmdir_by(self.inode, name, remover)),
+            _ => at.wait(at.dfs.unlink_by(self.inode, name, remover)),
+        }
+        .map(drop)
+    }
+
+    pub(super) fn stat_of(&self, attr: &Attr) -> Stat {
         Stat {
             // Each cluster has one session.
             device: self.session.remover.command,
@@ -182,7 +254,7 @@ impl Inode for Remote {
                 .getxattr(self.inode, Bytes::copy_from_slice(name))
                 .await
             {
-                Err(dfs_client::Error::Refused(FsError::NoAttribute)) => Ok(None),
+                Err(crate::error::Error::Refused(FsError::NoAttribute)) => Ok(None),
                 value => value.map(Some),
             }
         })
@@ -206,22 +278,8 @@ impl Inode for Remote {
 
 impl Directory for Remote {
     fn list(&self) -> Result<Vec<(Name, FileKind)>> {
-        self.require(User::READ, &self.attr()?)?;
-        let (at, mut entries, mut after) = (&self.session, Vec::new(), Some(0));
-        while let Some(cookie) = after {
-            let page = at.wait(at.dfs.readdir(self.inode, cookie, u32::MAX, true))?;
-            after = page
-                .entries
-                .last()
-                .filter(|_| !page.complete)
-                .map(|last| last.cookie);
-            entries.extend(
-                page.entries
-                    .into_iter()
-                    .map(|entry| (entry.name, entry.kind)),
-            );
-        }
-        Ok(entries)
+        let entries = self.entries()?.into_iter();
+        Ok(entries.map(|entry| (entry.name, entry.kind)).collect())
     }
 
     fn find(&self, name: &Name) -> Result<Stat> {
@@ -248,28 +306,7 @@ impl Directory for Remote {
     }
 
     fn open(&self, name: &Name) -> Result<Box<dyn Source>> {
-        let at = &self.session;
-        let open = |attr: Attr| {
-            at.wait(async {
-                loop {
-                    match at.dfs.open_to_read(attr.inode).await {
-                        // A pause has ended the session during this open, which changes nothing.
-                        Err(dfs_client::Error::SessionLost) => {}
-                        opened => return opened,
-                    }
-                }
-            })
-        };
-        let opened = match unless(ErrorKind::NotFound, open(self.lookup(name)?))? {
-            Some(opened) => opened,
-            // Another client has just replaced the file.
-            None => {
-                let (attr, _pin) = at.wait(at.dfs.lookup_pinned(self.inode, name))?;
-                open(attr)?
-            }
-        };
-        self.require(User::READ, &opened.attr)?;
-        at.dfs.accessed(opened.attr.inode);
+        let opened = self.open_to_read(name)?;
         Ok(Box::new(Input {
             inode: self.other(opened.attr.inode, Some(&opened.file)),
             stat: self.stat_of(&opened.attr),
@@ -331,14 +368,7 @@ impl Directory for Remote {
     }
 
     fn remove(&self, name: &Name, kind: FileKind) -> Result<()> {
-        self.check_change(name)?;
-        let at = &self.session;
-        let remover = (!name.is_draft()).then(|| at.remover.clone());
-        match kind {
-            FileKind::Directory => at.wait(at.dfs.rmdir_by(self.inode, name, remover)),
-            _ => at.wait(at.dfs.unlink_by(self.inode, name, remover)),
-        }
-        .map(drop)
+        self.remove_by(name, kind, &self.session.remover)
     }
 }
 
@@ -405,14 +435,9 @@ impl Draft for Output<'_> {
 
     fn publish(&mut self, name: &Name) -> Result<()> {
         let parent = self.parent;
-        if self.name.is_none() {
-            let link = |name: &Name| parent.link(&self.inode, name);
-            if unless(ErrorKind::AlreadyExists, link(name))?.is_none() {
-                link(self.name.insert(draft_name()))?;
-            }
-        }
-        if let Some(temporary) = &self.name {
-            parent.rename(temporary, name)?;
+        match &self.name {
+            Some(temporary) => parent.rename(temporary, name)?,
+            None => parent.link_over(&self.inode, name)?,
         }
         self.name = None;
         Ok(())

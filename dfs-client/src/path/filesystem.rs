@@ -1,0 +1,258 @@
+//! [`FileSystem`], with the calls of `std::fs`.
+
+use super::{
+    cluster::Remote,
+    connection::{Connection, Options},
+    file::{File, Mode},
+    metadata::{DirEntry, Metadata},
+    tree::{Directory, unless},
+};
+use dfs_proto::{
+    attr::{Attr, FileKind},
+    change::{Make, RenameMode},
+    id::InodeId,
+    name::Name,
+    service::User,
+};
+use nix::errno::Errno;
+use std::{
+    ffi::OsStr,
+    fmt,
+    io::{Error, ErrorKind, Read, Result, Write},
+    os::unix::ffi::OsStrExt,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+/// A cluster's file system, by path and without a mount. All paths begin at its root.
+///
+/// Calls block, and obey the permissions of this process's user. Clones share one session, which ends when
+/// the last clone and the last [`File`] are dropped.
+#[derive(Clone)]
+pub struct FileSystem(Arc<Connection>);
+
+impl fmt::Debug for FileSystem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "FileSystem({})",
+            self.0.root.session.dfs.settings().master.join(",")
+        )
+    }
+}
+
+impl FileSystem {
+    /// Connects to the cluster that the `dfs` command would use.
+    pub fn connect() -> Result<FileSystem> {
+        FileSystem::connect_with(&Options::default())
+    }
+
+    /// Connects with these options. Fails if no master answers within ten seconds.
+    pub fn connect_with(options: &Options) -> Result<FileSystem> {
+        Ok(FileSystem(Arc::new(Connection::open(options)?)))
+    }
+
+    /// Ends the session for all clones, after it has sent the writes of open files for up to `deadline`.
+    pub fn shutdown(&self, deadline: Duration) -> Result<()> {
+        self.0.end(deadline)
+    }
+
+    /// Opens a file for reading.
+    pub fn open(&self, path: impl AsRef<Path>) -> Result<File> {
+        self.open_with(path, Mode::Read)
+    }
+
+    /// Creates or empties a file, and opens it for writing.
+    pub fn create(&self, path: impl AsRef<Path>) -> Result<File> {
+        self.open_with(path, Mode::Create)
+    }
+
+    /// Opens a file in this mode.
+    pub fn open_with(&self, path: impl AsRef<Path>, mode: Mode) -> Result<File> {
+        match self.resolve(path.as_ref(), mode != Mode::New)? {
+            (parent, Some(name)) if !has_slash(path.as_ref()) => {
+                File::open(&self.0, parent, name, mode)
+            }
+            _ => Err(Errno::EISDIR.into()),
+        }
+    }
+
+    /// Opens a file that another process has open, for a binding that continues to read it after a fork.
+    #[doc(hidden)]
+    pub fn reopen(&self, ino: u64) -> Result<File> {
+        File::reopen(&self.0, InodeId(ino))
+    }
+
+    /// Returns a file's content.
+    pub fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>> {
+        let (mut file, mut content) = (self.open(path)?, Vec::new());
+        content.try_reserve(usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX))?;
+        file.read_to_end(&mut content)?;
+        Ok(content)
+    }
+
+    /// Creates or replaces a file in one step, durably: see [`Mode::Replace`].
+    pub fn write(&self, path: impl AsRef<Path>, content: impl AsRef<[u8]>) -> Result<()> {
+        let mut file = self.open_with(path, Mode::Replace)?;
+        file.write_all(content.as_ref())?;
+        file.close()
+    }
+
+    /// Returns the attributes of a file or directory. It follows symbolic links.
+    pub fn metadata(&self, path: impl AsRef<Path>) -> Result<Metadata> {
+        self.attr(path.as_ref(), true).map(Metadata)
+    }
+
+    /// Like [`FileSystem::metadata`], but a symbolic link at the end of the path has its own attributes.
+    pub fn symlink_metadata(&self, path: impl AsRef<Path>) -> Result<Metadata> {
+        self.attr(path.as_ref(), false).map(Metadata)
+    }
+
+    /// Returns all entries of a directory, in no particular order.
+    pub fn read_dir(&self, path: impl AsRef<Path>) -> Result<Vec<DirEntry>> {
+        let attr = self.attr(path.as_ref(), true)?;
+        if attr.kind != FileKind::Directory {
+            return Err(Errno::ENOTDIR.into());
+        }
+        let (directory, mut entries) = (self.0.root.other(attr.inode, None), Vec::new());
+        directory.require(User::SEARCH, &attr)?;
+        for entry in directory.entries()? {
+            let found = entry.attr.map_or_else(|| directory.lookup(&entry.name), Ok);
+            entries.extend(unless(ErrorKind::NotFound, found)?.map(|attr| DirEntry {
+                name: OsStr::from_bytes(entry.name.as_bytes()).to_owned(),
+                metadata: Metadata(attr),
+            }));
+        }
+        Ok(entries)
+    }
+
+    /// Creates a directory, whose parent must exist.
+    pub fn create_dir(&self, path: impl AsRef<Path>) -> Result<()> {
+        match self.resolve(path.as_ref(), false)? {
+            (parent, Some(name))
+                if unless(ErrorKind::NotFound, parent.lookup(&name))?.is_none() =>
+            {
+                parent.make(&name, &Make::Directory, 0o777)
+            }
+            _ => Err(Errno::EEXIST.into()),
+        }
+    }
+
+    /// Creates a directory and its parents, as far as they are missing.
+    pub fn create_dir_all(&self, path: impl AsRef<Path>) -> Result<()> {
+        let is_there = |path: &&Path| self.metadata(path).is_ok_and(|found| found.is_dir());
+        let missing = Vec::from_iter(path.as_ref().ancestors().take_while(|one| !is_there(one)));
+        for directory in missing.iter().rev() {
+            match self.create_dir(directory) {
+                Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+                Err(error) if *directory == path.as_ref() && !is_there(directory) => {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a file or directory another path, in place of any file there.
+    pub fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<()> {
+        let ((parent, name), (new_parent, new_name)) =
+            (self.entry(from.as_ref())?, self.entry(to.as_ref())?);
+        let (at, attr) = (&parent.session, parent.lookup(&name)?);
+        parent.check_change(&name)?;
+        new_parent.check_change(&new_name)?;
+        match attr.kind {
+            // Its entry `..` changes.
+            FileKind::Directory if parent.inode != new_parent.inode => {
+                parent.require(User::WRITE, &attr)?
+            }
+            FileKind::Directory => {}
+            _ if has_slash(from.as_ref()) || has_slash(to.as_ref()) => {
+                return Err(Errno::ENOTDIR.into());
+            }
+            _ => {}
+        }
+        at.wait(at.dfs.rename(
+            parent.inode,
+            &name,
+            new_parent.inode,
+            &new_name,
+            RenameMode::Replace,
+        ))
+    }
+
+    /// Removes a file or a symbolic link.
+    pub fn remove_file(&self, path: impl AsRef<Path>) -> Result<()> {
+        let (parent, name) = self.entry(path.as_ref())?;
+        self.attr(path.as_ref(), false)?;
+        parent.remove_by(&name, FileKind::File, &self.0.remover())
+    }
+
+    /// Removes an empty directory.
+    pub fn remove_dir(&self, path: impl AsRef<Path>) -> Result<()> {
+        let (parent, name) = self.entry(path.as_ref())?;
+        parent.remove_by(&name, FileKind::Directory, &self.0.remover())
+    }
+
+    /// Removes a directory with its content, or a file. It follows no symbolic link.
+    pub fn remove_dir_all(&self, path: impl AsRef<Path>) -> Result<()> {
+        let (parent, name) = self.entry(path.as_ref())?;
+        let top = self.attr(path.as_ref(), false)?;
+        parent.check_change(&name)?;
+        // A directory returns to the stack with `true`, below its entries.
+        let mut stack = vec![(parent, name, (top.kind, top.inode), false)];
+        while let Some((parent, name, (kind, inode), is_emptied)) = stack.pop() {
+            if kind != FileKind::Directory || is_emptied {
+                unless(
+                    ErrorKind::NotFound,
+                    parent.remove_by(&name, kind, &self.0.remover()),
+                )?;
+                continue;
+            }
+            let directory = parent.other(inode, None);
+            let entries = unless(ErrorKind::NotFound, directory.entries())?.unwrap_or_default();
+            stack.push((parent, name, (kind, inode), true));
+            stack.extend(
+                entries
+                    .into_iter()
+                    .map(|one| (directory.clone(), one.name, (one.kind, one.inode), false)),
+            );
+        }
+        Ok(())
+    }
+
+    fn resolve(&self, path: &Path, follow: bool) -> Result<(Remote, Option<Name>)> {
+        self.0
+            .root
+            .resolve(path.as_os_str().as_bytes(), None, follow)
+    }
+
+    /// The directory and the name of an entry that is about to be removed or renamed.
+    fn entry(&self, path: &Path) -> Result<(Remote, Name)> {
+        let mut names = path.as_os_str().as_bytes().split(|byte| *byte == b'/');
+        let is_dot = names.rfind(|name| !name.is_empty()) == Some(b".");
+        match self.resolve(path, false)? {
+            (parent, Some(name)) if !is_dot => Ok((parent, name)),
+            _ => Err(Error::new(
+                ErrorKind::InvalidInput,
+                "the path is the root, or ends with `.` or `..`",
+            )),
+        }
+    }
+
+    fn attr(&self, path: &Path, follow: bool) -> Result<Attr> {
+        let attr = match self.resolve(path, follow)? {
+            (parent, Some(name)) => parent.lookup(&name)?,
+            (directory, None) => directory.attr()?,
+        };
+        match has_slash(path) && attr.kind != FileKind::Directory {
+            true => Err(Errno::ENOTDIR.into()),
+            false => Ok(attr),
+        }
+    }
+}
+
+fn has_slash(path: &Path) -> bool {
+    path.as_os_str().as_bytes().ends_with(b"/")
+}
