@@ -14,6 +14,7 @@ programs=(
 )
 
 has() { command -v "$1" > /dev/null; }
+has_venv() { python3 -c 'import ensurepip' 2> /dev/null; }
 
 # Installs the missing programs, and the packages in the arguments. A failure only causes skips.
 install_packages() {
@@ -21,6 +22,7 @@ install_packages() {
     for program in "${programs[@]}"; do
         has "${program%%:*}" || missing+=("${program#*:}")
     done
+    has_venv || missing+=(python3-venv)
     [ ${#missing[@]} -gt 0 ] || return 0
     [ "$EUID" = 0 ] || as_root=(sudo)
     if ! has apt-get || ! has "${as_root[0]-sh}"; then
@@ -122,6 +124,7 @@ lacks() {
     needs "a TMPDIR on a disk" 'test(slow::uncached::)' test "$(stat -fc %T "${TMPDIR:-/tmp}")" != tmpfs
     needs "restic 0.17.1 and minio, or micromamba to fetch them" 'test(/snapshots::(offsite|repository)::/)' has_offsite_tools
     needs "the history of git, as in a shallow clone" 'test(masters::upgrade::)' scripts/earlier-builds --check
+    needs "Python 3.11 with venv" 'test(masters::python::)' python3 -c 'import ensurepip, tomllib'
     needs btrfs 'test(as_root::btrfs_)' sh -c 'grep -qw btrfs /proc/filesystems || modprobe btrfs'
     needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'
     needs "Linux 6.6" 'test(the_birth_time_survives)' sh -c '{ echo 6.6; uname -r; } | sort -CV'

@@ -222,7 +222,7 @@ fn the_quickstart_is_short_and_explains_its_errors() {
 fn in_repository(script: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     shell::ok(&format!(
-        r#"cd '{}'; mkdir sources; (cd '{}'; cp --parents scripts/release Cargo.toml {{.,fuzz}}/Cargo.lock "$OLDPWD/sources")
+        r#"cd '{}'; mkdir sources; (cd '{}'; cp --parents scripts/release {{.,python}}/Cargo.toml {{.,fuzz,python}}/Cargo.lock "$OLDPWD/sources")
         cd sources; unset DFS_BIN CARGO_TARGET_DIR; export GIT_CONFIG_GLOBAL=/dev/null
         printf '# Changelog\n\n## 0.0.1 - 2000-01-02\n\n- Another.\n' > CHANGELOG.md
         printf '#!/bin/sh\nmkdir -p $4/container; echo $2 > $4/dfs.deb; ls -d $4/dfs.deb $4/container' > scripts/package
@@ -241,11 +241,11 @@ fn in_repository(script: &str) {
 #[test]
 fn a_release_sets_the_version_and_then_builds_with_checksums() {
     in_repository(
-        r#"crates=$(grep -h -A1 '^name = "dfs-' {.,fuzz}/Cargo.lock | grep ^version | grep -vc '"0.0.0"')
+        r#"crates=$(grep -h -A1 '^name = "dfs-' {.,fuzz,python}/Cargo.lock | grep ^version | grep -vc '"0.0.0"')
         scripts/release 99.0.0 --out ../out | grep 'git commit'
         [ ! -e ../out ]
         grep -xE '## 99.0.0 - [0-9]{4}-[0-9]{2}-[0-9]{2}' CHANGELOG.md
-        [ "$(git diff | grep -c '^+version = "99.0.0"')" = $((crates + 1)) ]
+        [ "$(git diff | grep -c '^+version = "99.0.0"')" = $((crates + 2)) ]
         refuses 'commit or remove' 99.0.0
         commit
         scripts/release 99.0.0 --out ../out | grep 'publish dfs.deb and SHA256SUMS'

@@ -10,6 +10,7 @@ mod machines;
 mod members;
 mod past;
 mod private;
+mod python;
 mod room;
 mod snapshots;
 mod upgrade;
