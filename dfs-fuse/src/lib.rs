@@ -11,7 +11,6 @@ mod caller;
 mod departures;
 mod errno;
 mod fair;
-mod forget;
 mod handles;
 mod handoff;
 #[cfg(any(test, fuzzing))]
@@ -19,6 +18,7 @@ pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
 mod ids;
+mod invalidation;
 mod listing;
 mod metrics;
 pub mod mount;

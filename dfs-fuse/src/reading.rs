@@ -8,7 +8,7 @@
 use crate::{
     answer::{Answers, Refuse, Request},
     attr,
-    forget::{Invalidator, References},
+    invalidation::{Invalidator, References},
     listing::{
         self, AFTER_DOT, AFTER_DOTS, BareReply, Callers, Listed, Names, OpenDirectory, Window,
     },

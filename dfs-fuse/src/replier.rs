@@ -7,7 +7,7 @@
 use crate::{
     answer::Refuse,
     attr,
-    forget::{Invalidator, References},
+    invalidation::{Invalidator, References},
     retries, top,
 };
 use dfs_client::{CacheGrant, Dfs, Kept};

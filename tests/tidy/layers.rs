@@ -261,7 +261,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "handles",
                     "handoff",
                     "listing",
-                    "forget",
+                    "invalidation",
                     "metrics",
                     "removers",
                     "retries",

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     attr, caller,
-    forget::{Asks, Invalidator, Step},
+    invalidation::{Asks, Invalidator, Step},
     metrics::Verb,
     replier::AttrReply,
     retries, top,

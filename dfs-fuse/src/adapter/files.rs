@@ -10,7 +10,7 @@ use super::{
 use crate::{
     attr, caller,
     caller::thread_of,
-    forget::{Asks, BufferedWrite, Invalidator},
+    invalidation::{Asks, BufferedWrite, Invalidator},
     metrics::Verb,
     retries,
 };

@@ -5,7 +5,7 @@
 //! own, and otherwise refuses the shared lock. Mounts that only read need no turns among themselves.
 
 use super::shared::{Adapter, HeldFile, invalidate};
-use crate::{forget::Invalidator, handles::Handles, retries};
+use crate::{handles::Handles, invalidation::Invalidator, retries};
 use dfs_client::{Dfs, Error, Locked, OpenFile};
 use dfs_proto::{
     error::FsError,

@@ -6,7 +6,7 @@ mod retry;
 
 use super::shared::{Adapter, asked, caller, done, named};
 use super::squash::Need;
-use crate::{answer::Request as Asked, attr, forget::Holds, metrics::Verb, top};
+use crate::{answer::Request as Asked, attr, invalidation::Holds, metrics::Verb, top};
 use dfs_client::{Dfs, Error, Naming, OpenFile, absence};
 use dfs_proto::{
     attr::{Attr, FileKind},

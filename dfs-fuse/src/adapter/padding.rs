@@ -5,7 +5,7 @@
 
 use super::shared::HeldFile;
 use crate::{
-    forget::TrackedRequest,
+    invalidation::TrackedRequest,
     moves::{End, Follower},
     read_ahead,
     replier::Replier,

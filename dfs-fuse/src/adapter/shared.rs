@@ -1,16 +1,16 @@
 //! The adapter's state, its FUSE connection parameters, and common argument and reply conversions.
 
-use crate::forget::Proof;
+use crate::invalidation::Proof;
 use crate::{
     accesses::Counted,
     answer::{Answers, Refuse, Request as Asked},
     attr,
     caller::thread_of,
     errno,
-    forget::Invalidator,
     handles::Handles,
     handoff::{Handoff, Turn},
     ids,
+    invalidation::Invalidator,
     listing::OpenDirectory,
     metrics::Verb,
     moves::Follower,

@@ -5,7 +5,7 @@
 //! The mount's own processes rely on that.
 
 use super::shared::Adapter;
-use crate::{forget::References, ids, retries::Retries, root::Root, top};
+use crate::{ids, invalidation::References, retries::Retries, root::Root, top};
 use dfs_client::{Dfs, Error, Program, absence};
 use dfs_host::procfs;
 use dfs_proto::{

@@ -1,6 +1,6 @@
 //! Finds the busiest directories between two activity reports, in bounded memory.
 
-use crate::forget::References;
+use crate::invalidation::References;
 use dfs_proto::{
     activity::{DIRECTORIES_MAX, Work},
     id::InodeId,

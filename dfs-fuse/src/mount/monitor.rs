@@ -48,7 +48,7 @@ struct Monitor {
 impl Site for Monitor {
     fn measure(&self, scrape: &mut Scrape<'_>) {
         self.answers.metrics.measure(scrape);
-        crate::forget::expiries::measure(scrape);
+        crate::invalidation::expiries::measure(scrape);
         let lineage = self
             .answers
             .metrics

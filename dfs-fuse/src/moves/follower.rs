@@ -9,7 +9,7 @@ use super::{
     used,
     visitor::{Site, Visitor},
 };
-use crate::forget::{Invalidator, Place, Step};
+use crate::invalidation::{Invalidator, Place, Step};
 use crate::top;
 use dfs_client::{Dfs, Error};
 use dfs_proto::{attr::FileKind, error::FsError, id::InodeId, name::Name};

@@ -3,7 +3,7 @@
 //! The process reads one line of JSON for each step, and answers with one byte: an errno, or zero.
 
 use super::end::End;
-use crate::forget::Invalidator;
+use crate::invalidation::Invalidator;
 use dfs_host::{
     disk::open_fuse_inode,
     procfs::{self, mounts},

@@ -1,6 +1,6 @@
 //! The invalidations of names that wait for a thread, and how long a recall waits for them.
 
-use crate::forget::{call::Sender, queue::Queue};
+use crate::invalidation::{call::Sender, queue::Queue};
 use dfs_proto::{id::InodeId, name::Name};
 use parking_lot::{Condvar, Mutex};
 use std::{sync::Arc, time::Duration};

@@ -1,6 +1,6 @@
 //! Records the short replies of a file, which the kernel has padded with zeros.
 
-use crate::forget::threads::{Receiver, Threads};
+use crate::invalidation::threads::{Receiver, Threads};
 use dfs_proto::extent::FileRange;
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;

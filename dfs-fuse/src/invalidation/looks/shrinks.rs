@@ -3,7 +3,7 @@
 //! The reading thread checks the size after it has unlocked the page. If the file has grown again by
 //! then, the program reads the padding of the short reply.
 
-use crate::forget::threads::{Proof, Receiver, Threads};
+use crate::invalidation::threads::{Proof, Receiver, Threads};
 use dfs_host::procfs;
 use dfs_proto::id::InodeId;
 use parking_lot::Mutex;

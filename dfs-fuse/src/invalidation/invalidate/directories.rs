@@ -1,7 +1,7 @@
 //! Connects the places of directories to the kernel and to recalls.
 
 use super::Invalidator;
-use crate::forget::places::{Place, Places};
+use crate::invalidation::places::{Place, Places};
 use dfs_proto::{id::InodeId, session::Recall};
 use parking_lot::MutexGuard;
 

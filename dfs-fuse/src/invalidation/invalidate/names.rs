@@ -7,7 +7,7 @@ use super::{
     Invalidator, Shared,
     jobs::{Job, NAME_WAIT},
 };
-use crate::forget::{
+use crate::invalidation::{
     call::Sender,
     expiries::{self, Wait},
     queue::Queue,

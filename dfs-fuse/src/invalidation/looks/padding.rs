@@ -86,7 +86,7 @@ impl RequestTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::forget::Asks;
+    use crate::invalidation::Asks;
 
     #[tokio::test]
     async fn no_size_passes_padding_in_either_order() {

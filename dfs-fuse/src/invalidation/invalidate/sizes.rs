@@ -5,7 +5,7 @@
 //! Unlike a reply it drops no page, so all cached ones must be valid.
 
 use super::{Call, Invalidator, READS_WAIT};
-use crate::forget::expiries::{self, Wait};
+use crate::invalidation::expiries::{self, Wait};
 use dfs_proto::{attr::Attr, id::InodeId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
