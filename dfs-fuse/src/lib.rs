@@ -12,7 +12,6 @@ mod departures;
 mod errno;
 mod fair;
 mod handles;
-mod handoff;
 #[cfg(any(test, fuzzing))]
 pub mod hostile;
 #[cfg(test)]
@@ -33,6 +32,7 @@ mod retries;
 mod root;
 mod settings;
 mod top;
+mod wakeups;
 
 pub use mount::program;
 pub use settings::Settings;

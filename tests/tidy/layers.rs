@@ -259,7 +259,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "caller",
                     "departures",
                     "handles",
-                    "handoff",
+                    "wakeups",
                     "listing",
                     "invalidation",
                     "metrics",

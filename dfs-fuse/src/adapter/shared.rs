@@ -8,7 +8,6 @@ use crate::{
     caller::thread_of,
     errno,
     handles::Handles,
-    handoff::{Handoff, Turn},
     ids,
     invalidation::Invalidator,
     listing::OpenDirectory,
@@ -21,6 +20,7 @@ use crate::{
     replier::Replier,
     root::Root,
     top,
+    wakeups::{Handoff, Turn},
 };
 use dfs_client::{Dfs, Locked, OpenFile, Program};
 use dfs_host::{clock::Clock, journal::Recorded};

@@ -5,7 +5,7 @@
 //! a thread that sleeps on the device has found the queue empty and holds no request.
 
 use super::expiries::{self, Wait};
-use crate::handoff::Handoff;
+use crate::wakeups::Handoff;
 use dfs_host::procfs;
 use std::{fs, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};

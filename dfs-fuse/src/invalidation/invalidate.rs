@@ -26,8 +26,8 @@ use super::{
     replied::{APPLY_DELAY, Replied},
     threads::{Proof, Receiver},
 };
-use crate::handoff::Handoff;
 use crate::top;
+use crate::wakeups::Handoff;
 use dfs_client::CacheHolder;
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
 use fuser::Notifier;

@@ -21,11 +21,11 @@ use crate::{
     adapter::{Adapter, HeldFile},
     answer::Answers,
     handles::Handles,
-    handoff::Handoff,
     invalidation::Invalidator,
     moves::{Follower, Site},
     root::Root,
     settings::Settings,
+    wakeups::Handoff,
 };
 use dfs_client::Dfs;
 use dfs_host::{

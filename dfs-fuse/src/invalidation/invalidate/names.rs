@@ -176,8 +176,8 @@ impl Shared {
 mod tests {
     use super::*;
     use crate::{
-        handoff::Handoff,
         metrics::{Request, Verb},
+        wakeups::Handoff,
     };
     use dfs_client::CacheHolder;
     use dfs_host::{board::Board, clock::SystemClock};
