@@ -20,7 +20,7 @@ use crate::{
     config::Settings,
     folder::{self, FOUNDER, FolderError, Home, MemberMark, Outdated},
     leader::Leader,
-    leadership::Host,
+    leader_base::Host,
     members::{Fate, Member},
     space::Reserve,
     standby::inquire_at_start,

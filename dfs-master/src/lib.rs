@@ -16,7 +16,7 @@ pub mod fsck;
 #[cfg(any(test, fuzzing))]
 pub mod hostile;
 pub mod leader;
-pub mod leadership;
+pub mod leader_base;
 pub mod machines;
 pub mod members;
 pub mod metrics;

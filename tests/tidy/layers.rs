@@ -196,7 +196,7 @@ const LAYERS: &[(&str, Layers)] = &[
         &[
             (0, &["charts", "config", "folder", "metrics", "paged"]),
             (1, &["raft"]),
-            (2, &["leadership"]),
+            (2, &["leader_base"]),
             (3, &["trust"]),
             (4, &["sessions"]),
             (5, &["minions"]),

@@ -1,6 +1,6 @@
 //! Grants rights by invitation, changes them, and lists the identities.
 
-use crate::{leader::Leader, leadership::paths, trust::Access};
+use crate::{leader::Leader, leader_base::paths, trust::Access};
 use dfs_meta::identity::TrustChange;
 use dfs_meta::tables::rows::StoredToken;
 use dfs_proto::{

@@ -1,7 +1,7 @@
 //! Answers `dfs top`: joins the latest reports with the names of sessions, minions and directories.
 
 use super::{latest::SENDERS_MAX, record::Activity};
-use crate::{leadership::paths, minions::Minions};
+use crate::{leader_base::paths, minions::Minions};
 use dfs_proto::{
     activity::{DirectoryLoad, Load, MinionLoad, MountLoad, Overview, Rates, UserLoad},
     error::FsError,

@@ -6,7 +6,7 @@ use crate::{
     config::Settings,
     folder::{self, Home, Outdated},
     leader::{Leader, ticks},
-    leadership::{Leadership, Proposer, unexpected},
+    leader_base::{Leadership, Proposer, unexpected},
     members::{self, Member},
     paged,
     raft::Term,

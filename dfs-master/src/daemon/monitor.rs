@@ -1,7 +1,7 @@
 //! Opens the master's HTTP endpoint: at startup, or when `dfs init` opens the first TCP port.
 
 use super::{listen::Services, measure};
-use crate::{leadership::Host, metrics::Metrics, page::Page, service::verdict};
+use crate::{leader_base::Host, metrics::Metrics, page::Page, service::verdict};
 use dfs_host::monitor::{Endpoint, EndpointError, Reply, Scrape, Site, note_url};
 use dfs_proto::wire::{Address, Listener};
 use std::{path::PathBuf, sync::Arc};

@@ -6,7 +6,7 @@ use super::error::DaemonError;
 use crate::{
     config::Settings,
     folder::{self, FOUNDER, FolderError, Home, MemberMark},
-    leadership::Host,
+    leader_base::Host,
     members::{Member, await_leader},
     metrics::Metrics,
     raft::{Group, GroupError, LogError, Opening, Origin, Peers},

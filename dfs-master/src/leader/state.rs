@@ -6,7 +6,7 @@
 use crate::{
     activity::Activity,
     fsck::Runs,
-    leadership::{Leadership, derefs_to_leadership},
+    leader_base::{Leadership, derefs_to_leadership},
     members::Member,
     minions::Minions,
     repair::Repair,

@@ -4,10 +4,10 @@ use super::{
     plan::{self, Standing},
     state::{FORMAT_LEVEL, Member, is_wildcard},
 };
-use crate::leadership::CHAPTER_LEVEL;
+use crate::leader_base::CHAPTER_LEVEL;
 use crate::{
     folder::{self, Home, MemberMark},
-    leadership::{Host, Leadership},
+    leader_base::{Host, Leadership},
     raft::{ANSWERS_FOR, MemberChange, Peer, Replication, STALL, Term, disk_fault, is_stalled},
     space::SpaceState,
 };

@@ -3,7 +3,7 @@
 use super::fate::Fate;
 use crate::{
     folder,
-    leadership::Host,
+    leader_base::Host,
     space::Room,
     trust::{Secrets, TrustState},
 };

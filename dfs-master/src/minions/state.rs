@@ -6,7 +6,7 @@ use super::{
     roster::{Member, Roster},
 };
 use crate::{
-    leadership::{Leadership, derefs_to_leadership},
+    leader_base::{Leadership, derefs_to_leadership},
     sessions::Sessions,
     trust::TrustState,
 };

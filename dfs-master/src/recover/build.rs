@@ -10,7 +10,7 @@ use crate::{
     config::SyncMode,
     daemon::Stores,
     folder::{self, FOUNDER, Home},
-    leadership::{Proposer, unexpected},
+    leader_base::{Proposer, unexpected},
     metrics::Metrics,
     raft::{Copied, Group, GroupError, LogError, Opening, Origin, Peers, rebuild, seize},
 };

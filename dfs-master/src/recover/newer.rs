@@ -1,7 +1,7 @@
 //! Compares a rebuilt log with the standby copies of all minions that it names (N12).
 
 use crate::{
-    leadership::LogPositions,
+    leader_base::LogPositions,
     standby::{Testimony, lineage_of},
 };
 use dfs_meta::reader::Reader;

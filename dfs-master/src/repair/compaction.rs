@@ -333,6 +333,6 @@ async fn step(
     match repair.act(act).await? {
         Outcome::Swapped(files) => Ok((files, None)),
         Outcome::SwappedUntil(files, next) => Ok((files, Some(next))),
-        other => Err(crate::leadership::unexpected(&other)),
+        other => Err(crate::leader_base::unexpected(&other)),
     }
 }

@@ -3,7 +3,7 @@
 //! A lost or damaged replica counts as a copy, because its disk may return or its other pieces be intact.
 
 use super::state::Repair;
-use crate::{leadership::paths, minions::Member, paged};
+use crate::{leader_base::paths, minions::Member, paged};
 use dfs_host::report::{last_copies_lines, printable};
 use dfs_meta::{cold::Form, history::space::path_of, reader::ReplicaHealth};
 use dfs_proto::{

@@ -1,7 +1,7 @@
 //! Admin requests that set and list the replication policies of directories.
 
 use super::state::Repair;
-use crate::{leadership::paths, space::count_at_once};
+use crate::{leader_base::paths, space::count_at_once};
 use dfs_meta::command::Act;
 use dfs_proto::{
     block::Copies,

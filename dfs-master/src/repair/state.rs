@@ -7,7 +7,7 @@ use super::{
     replicas::Replicas,
 };
 use crate::{
-    leadership::{Leadership, derefs_to_leadership},
+    leader_base::{Leadership, derefs_to_leadership},
     minions::Minions,
     sessions::Sessions,
     space::SpaceState,

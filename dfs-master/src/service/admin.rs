@@ -5,7 +5,7 @@ use crate::machines::{self, absence, mounts};
 use crate::paged;
 use crate::{
     fsck::{blocks, tables},
-    leadership::paths,
+    leader_base::paths,
     members,
     repair::{cold, last_copies, losses, policies, retire},
     sessions::inquiry,

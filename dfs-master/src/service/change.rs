@@ -1,11 +1,11 @@
 //! The path of a client's change: allocate ids and minions, recall leases, then propose it to the
 //! log.
 
-use crate::leadership::{LATE_LEVEL, TRASH_LEVEL};
+use crate::leader_base::{LATE_LEVEL, TRASH_LEVEL};
 use crate::{
     leader::Leader,
-    leadership::MACHINES_LEVEL,
-    leadership::unexpected,
+    leader_base::MACHINES_LEVEL,
+    leader_base::unexpected,
     minions::{Wish, choose},
     sessions::{Footprint, OnFullDisk, ReadLease, Target, Unlocking, footprint},
     space::LAST_BLOCK_BYTES,

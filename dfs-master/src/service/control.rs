@@ -3,7 +3,7 @@
 
 use crate::{
     leader::Leader,
-    leadership::unexpected,
+    leader_base::unexpected,
     minions::{Admission, Rejection, limits},
     repair::{advance_copies, block_sources, cold},
     standby::{Proof, stream},

@@ -2,8 +2,8 @@
 
 use super::overview::AdminService;
 use crate::{
-    activity::overview, leadership::paths, machines::trials, sessions::inquiry, snapshots::offsite,
-    space::quotas,
+    activity::overview, leader_base::paths, machines::trials, sessions::inquiry,
+    snapshots::offsite, space::quotas,
 };
 use dfs_meta::machines::events;
 use dfs_proto::{

@@ -2,7 +2,7 @@
 
 use crate::{
     leader::Leader,
-    leadership::{LATE_LEVEL, paths},
+    leader_base::{LATE_LEVEL, paths},
     sessions::footprint,
 };
 use dfs_host::report::Problem;

@@ -1,7 +1,7 @@
 //! The master's RPC service for clients: sessions, events, metadata reads and changes.
 
 use super::{caller::MasterService, preload::HOLDINGS_MAX};
-use crate::{leadership::MACHINES_LEVEL, minions::limits, sessions::locks};
+use crate::{leader_base::MACHINES_LEVEL, minions::limits, sessions::locks};
 use bytes::Bytes;
 use dfs_host::task;
 use dfs_meta::{

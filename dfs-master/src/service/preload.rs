@@ -3,7 +3,7 @@
 //! Handlers read rows and grant leases without an await in between, so they cannot wait for the disk
 //! themselves. A preload decides nothing. To its handler it looks like a delay of the network.
 
-use crate::{leadership::Leadership, paged};
+use crate::{leader_base::Leadership, paged};
 use dfs_host::paging;
 use dfs_meta::{
     command::{Act, Command, Grant},

@@ -4,7 +4,7 @@
 //! no write lease where a quota or a full disk could refuse them (W5).
 
 use super::change::Extra;
-use crate::{leader::Leader, leadership::unexpected};
+use crate::{leader::Leader, leader_base::unexpected};
 use dfs_meta::{
     command::{Act, Outcome},
     namespace::outbox,

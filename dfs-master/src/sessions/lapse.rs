@@ -4,7 +4,7 @@
 //! files, and sends its unsent changes as late ones. It loses only the locks of contested files.
 
 use super::state::Sessions;
-use crate::leadership::LOST_LOCKS_LEVEL;
+use crate::leader_base::LOST_LOCKS_LEVEL;
 use dfs_meta::{
     command::{Act, LateChange},
     namespace::outbox,

@@ -15,7 +15,7 @@ use super::{
     table::Heard,
 };
 use crate::{
-    leadership::{Proposal, Proposed},
+    leader_base::{Proposal, Proposed},
     paged,
 };
 use dfs_host::paging;

@@ -8,7 +8,7 @@ use super::{
     table::SessionTable,
     watchers::Watchers,
 };
-use crate::leadership::{Leadership, derefs_to_leadership};
+use crate::leader_base::{Leadership, derefs_to_leadership};
 use dfs_meta::{
     command::Act,
     reader::Reader,

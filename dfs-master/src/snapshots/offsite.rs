@@ -1,7 +1,7 @@
 //! Gives each off-site backup to one machine, and raises the alarms about them.
 
 use super::{requests, state::SnapshotState};
-use crate::leadership::TRASH_LEVEL;
+use crate::leader_base::TRASH_LEVEL;
 use dfs_host::{
     report::{Problem, printable},
     task,

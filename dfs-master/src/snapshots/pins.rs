@@ -37,7 +37,7 @@ impl SnapshotState {
     /// pinned snapshot (M10).
     pub async fn change_pins(&self, change: PinChange) -> Result<(), FsError> {
         let exists = self.reader.view_tables().has::<PinsRow>(())?;
-        self.require_all(exists, crate::leadership::UPKEEP_LEVEL)?;
+        self.require_all(exists, crate::leader_base::UPKEEP_LEVEL)?;
         self.raise_format()?;
         self.change_history(HistoryChange::Pin(change)).await
     }

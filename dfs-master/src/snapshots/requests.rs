@@ -121,7 +121,7 @@ pub(crate) async fn forget_subject(
     let claimed = claim(&snapshots, &subject).await?;
     let Subject { directory, name } = subject;
     let mut places = Vec::new();
-    if let Some(path) = crate::leadership::paths::of_directories(&snapshots, vec![directory])
+    if let Some(path) = crate::leader_base::paths::of_directories(&snapshots, vec![directory])
         .await?
         .get(&directory)
     {

@@ -3,7 +3,7 @@
 use super::{offsite, pace::Pace, pins, shedding::Shedder, state::SnapshotState};
 use crate::{
     folder,
-    leadership::{SIZE_LEVEL, TRASH_LEVEL},
+    leader_base::{SIZE_LEVEL, TRASH_LEVEL},
 };
 use dfs_meta::{
     command::HistoryChange,

@@ -2,7 +2,7 @@
 
 use super::{claims::Claims, polled::Polled};
 use crate::{
-    leadership::{Leadership, derefs_to_leadership},
+    leader_base::{Leadership, derefs_to_leadership},
     minions::Minions,
     repair::Repair,
     sessions::Sessions,

@@ -1,7 +1,7 @@
 //! Admin requests about the space of old contents, and the policy `--snapshots none`.
 
 use super::{requests::unavailable, state::SnapshotState};
-use crate::{leadership::paths, space::count_at_once};
+use crate::{leader_base::paths, space::count_at_once};
 use bytes::Bytes;
 use dfs_host::threads;
 use dfs_meta::{

@@ -1,7 +1,7 @@
 //! Admin requests that set, remove and list directory quotas.
 
 use super::{recount::count_at_once, state::SpaceState};
-use crate::leadership::paths;
+use crate::leader_base::paths;
 use dfs_meta::{
     command::{Act, QuotaRuleChange},
     quota::defaults,

@@ -1,6 +1,6 @@
 //! The one measure of a master's room: the free disk plus the reusable pages of its tables' file.
 
-use crate::leadership::Host;
+use crate::leader_base::Host;
 use std::io;
 
 const MIB: u64 = 1 << 20;

@@ -2,7 +2,7 @@
 
 use super::{grants::Grants, reserve::Reserve, room::Room, walks::Walks};
 use crate::{
-    leadership::{Leadership, derefs_to_leadership},
+    leader_base::{Leadership, derefs_to_leadership},
     minions::Minions,
     sessions::Sessions,
     trust::TrustState,

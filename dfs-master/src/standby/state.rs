@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     folder::{self, Outdated},
-    leadership::{Leadership, derefs_to_leadership},
+    leader_base::{Leadership, derefs_to_leadership},
     minions::Minions,
     trust::TrustState,
 };

@@ -1,7 +1,7 @@
 //! Logs the changes of trust: audited acts, the end of plain TCP, and the owners of sessions.
 
 use super::state::TrustState;
-use crate::leadership::unexpected;
+use crate::leader_base::unexpected;
 use dfs_meta::command::{Act, Outcome, TrustChange};
 use dfs_proto::{error::FsError, id::SessionId, service::Actor};
 use dfs_trust::IdentityId;

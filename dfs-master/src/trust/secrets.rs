@@ -5,7 +5,7 @@
 
 use super::folders::{Folders, KeyError};
 use super::notices::Notices;
-use crate::{config::Settings, leadership::Host};
+use crate::{config::Settings, leader_base::Host};
 use dfs_meta::tables::{
     rows::{RenewalRow, SecurityRow},
     txn::Rows,

@@ -11,7 +11,7 @@ use super::{
     secrets::Secrets,
     tokens::Tokens,
 };
-use crate::leadership::{Leadership, derefs_to_leadership};
+use crate::leader_base::{Leadership, derefs_to_leadership};
 use dfs_host::report::Problem;
 use dfs_meta::{
     identity,

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     folder,
-    leadership::COLD_LEVEL,
+    leader_base::COLD_LEVEL,
     repair::{
         replica_plan::{RepairMinion, Wanted},
         state::Repair,

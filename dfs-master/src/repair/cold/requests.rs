@@ -1,7 +1,7 @@
 //! The calls about cold data: a minion's request for a plan, and the administrator's settings.
 
 use super::{placement_inputs::PlacementInputs, shape::racks, state::Stage};
-use crate::{leadership::paths, repair::state::Repair};
+use crate::{leader_base::paths, repair::state::Repair};
 use bytes::Bytes;
 use dfs_meta::{
     cold::ColdChange,

@@ -6,7 +6,7 @@
 use super::walk::{self, CONTENT_BYTES_MAX, Chosen, RESUME_AFTER};
 use crate::{
     leader::Leader,
-    leadership::{ACQUIRE_LEVEL, unexpected},
+    leader_base::{ACQUIRE_LEVEL, unexpected},
 };
 use dfs_meta::{
     blocks::extents,

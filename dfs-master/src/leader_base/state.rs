@@ -34,7 +34,7 @@ pub struct Leadership {
 macro_rules! derefs_to_leadership {
     ($state:ty) => {
         impl std::ops::Deref for $state {
-            type Target = $crate::leadership::Leadership;
+            type Target = $crate::leader_base::Leadership;
 
             fn deref(&self) -> &Self::Target {
                 &self.leadership
