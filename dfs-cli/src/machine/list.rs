@@ -1,6 +1,6 @@
 //! Dispatches `dfs machine`, and lists the machines and the events.
 
-use super::{maintenance, retire, upkeep};
+use super::{maintenance, reboot, retire};
 use crate::{
     admin::{Admin, ask},
     args,
@@ -21,8 +21,8 @@ use std::{collections::BTreeSet, io::Write};
 pub(crate) async fn run(args: &args::Machines, out: &mut dyn Write) -> Result<(), Failure> {
     match args {
         args::Machines::List(args) => list(args, out).await,
-        args::Machines::Reboot(args) => upkeep::reboot(args, out).await,
-        args::Machines::Run(args) => upkeep::run(args, out).await,
+        args::Machines::Reboot(args) => reboot::reboot(args, out).await,
+        args::Machines::Run(args) => reboot::run(args, out).await,
         args::Machines::CanStop(args) => maintenance::can_stop(args, out).await,
         args::Machines::Away(args) => maintenance::away(args, out).await,
         args::Machines::Back(args) => maintenance::back(args, out).await,

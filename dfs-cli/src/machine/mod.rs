@@ -3,9 +3,9 @@
 mod list;
 mod maintenance;
 mod mounts;
+mod reboot;
 mod reservation;
 mod retire;
-mod upkeep;
 
 pub(crate) use list::{events, run};
 pub(crate) use mounts::mounts;

@@ -11,7 +11,7 @@ mod review;
 mod shortages;
 mod state;
 mod status;
-mod upkeep;
+mod ticks;
 mod witness;
 
 pub use exchange::await_leader;
@@ -19,4 +19,4 @@ pub use fate::Fate;
 pub use links::stay_useful;
 pub use review::{expel, hand_over, remove, review, successor};
 pub use state::{Member, Watching};
-pub use upkeep::CHECKPOINT_INTERVAL;
+pub use ticks::CHECKPOINT_INTERVAL;
