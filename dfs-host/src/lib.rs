@@ -1,7 +1,7 @@
 //! Operating-system support for every dfs process: clocks, disks, settings, logs and signals.
 //!
-//! The crate sits between dfs-proto and the daemons. Its code applies to any daemon; code about
-//! blocks or the namespace belongs elsewhere.
+//! The crate sits between dfs-proto and the programs. It also has the other code that several of them share:
+//! the loan of block files between a minion and a mount, the reports about a cluster, and its discovery.
 
 pub mod board;
 pub mod boot;
