@@ -414,7 +414,7 @@ problems! {
     ChangesSaved CHANGES_SAVED "changes_saved" { file: String, paths: Result<String, String> } => match paths {
         Ok(paths) => say(
             format!("Saved changes of {paths} have not reached the cluster."),
-            format!("Mount the cluster on this machine as before, with `dfs mount` or `dfs up`; that mount's log names any obstacle. Removing {file} discards them."),
+            format!("If no mount of the cluster runs on this machine, start it as before, with `dfs mount` or `dfs up`. A running one sends them once the cluster can store them, and its log names the obstacle. Removing {file} discards them."),
         ),
         Err(why) => say(
             format!("The saved changes in {file} cannot be read: {why}."),

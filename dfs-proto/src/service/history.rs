@@ -66,13 +66,18 @@ impl FromStr for Retention {
         for part in text.split(',') {
             let (count, unit) =
                 part.split_at(part.find(|c: char| !c.is_ascii_digit()).unwrap_or(0));
-            let slot = match unit {
-                "m" | "min" | "minute" | "minutes" => &mut counts[0],
-                "h" | "hour" | "hours" => &mut counts[1],
-                "d" | "day" | "days" => &mut counts[2],
+            let (slot, each) = match unit {
+                "m" | "min" | "minute" | "minutes" => (&mut counts[0], 1),
+                "h" | "hour" | "hours" => (&mut counts[1], 1),
+                "d" | "day" | "days" => (&mut counts[2], 1),
+                "w" | "week" | "weeks" => (&mut counts[2], 7),
                 _ => return Err(NotARetention),
             };
-            let count = count.parse().ok().filter(|count| *count <= RETAINED_MAX);
+            let count = count
+                .parse()
+                .ok()
+                .and_then(|count: u16| count.checked_mul(each));
+            let count = count.filter(|count| *count <= RETAINED_MAX);
             if slot.replace(count.ok_or(NotARetention)?).is_some() {
                 return Err(NotARetention);
             }
@@ -322,7 +327,7 @@ mod tests {
 
     #[test]
     fn a_retention_is_read_as_people_type_it() {
-        for text in ["60m,24h,14d", " 14 Days, 60 min,24H\r\n"] {
+        for text in ["60m,24h,14d", " 14 Days, 60 min,24H\r\n", "60m,24h,2w"] {
             assert_eq!(text.parse(), Ok(Retention::default()), "{text}");
         }
         assert_eq!("0m,0h,7d".parse(), Ok(Retention::of(0, 0, 7)));
@@ -336,6 +341,8 @@ mod tests {
             "1m,1h,1001d",
             "-1h",
             "3w",
+            "1m,1h,1d,1w",
+            "1m,1h,9999w",
             "1.5h",
             "é",
         ] {
