@@ -22,8 +22,8 @@ async fn a_failed_call_hides_no_policy_and_no_part_of_the_status() {
             *result = Err(error);
         }
     };
-    let space: Spoil = |reply, error| {
-        if let AdminResponse::SnapshotSpace(result) = reply {
+    let facts: Spoil = |reply, error| {
+        if let AdminResponse::Facts(result) = reply {
             *result = Err(error);
         }
     };
@@ -37,7 +37,7 @@ async fn a_failed_call_hides_no_policy_and_no_part_of_the_status() {
         ("policy show /", exclusions),
         ("policy show /", cold_rules),
         ("policy list", exclusions),
-        ("status", space),
+        ("status", facts),
         ("forget /", erase),
     ] {
         let tap: Tap<AdminRequest, AdminResponse> =

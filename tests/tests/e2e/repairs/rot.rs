@@ -66,8 +66,9 @@ fn detected_rot_is_remembered_across_restarts() {
     let known = |cluster: &Cluster| cluster.status().damaged_replicas == 1;
     wait::until(REPAIRED, "the master to know of it", || known(&cluster));
     let remembered = cluster.minion_data(0).join("scrubbed");
+    let is_block = |line: &str| u64::from_str_radix(line, 16).is_ok();
     wait::until(REPAIRED, "the disk to remember it", || {
-        fs::read_to_string(&remembered).is_ok_and(|text| text.lines().count() == 2)
+        fs::read_to_string(&remembered).is_ok_and(|text| text.lines().skip(1).any(is_block))
     });
 
     cluster.minions[0].kill();

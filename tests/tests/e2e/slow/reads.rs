@@ -114,7 +114,8 @@ fn print_latencies(when: &str, took: &[Duration]) {
     println!("{when}: p50 {p50:?}, p95 {p95:?}, p99 {p99:?}, longest {all:?}");
 }
 
-/// Asserts that some reads were hedged, within the budget.
+/// Asserts that some reads were hedged, within the budget. The mount logs its counts once a second, so this waits
+/// for the `least` reads of the measured rounds. Read-ahead spares a few of them, so a further round must follow.
 fn assert_hedged_within_budget(cluster: &mut Cluster, least: u64) {
     let log = cluster.mounts[0].daemon().log().to_path_buf();
     wait::until(Duration::from_secs(10), "the counts of reads", || {
@@ -162,7 +163,7 @@ mod alone {
         print_latencies("usual", &usual);
         print_latencies("slow", &slow);
         print_latencies("after", &after);
-        assert_hedged_within_budget(&mut cluster, reads as u64 * 6);
+        assert_hedged_within_budget(&mut cluster, reads as u64 * 5);
         assert!(is_well(&usual, &slow), "the slow one is waited for");
         cluster.end();
     }
@@ -185,6 +186,7 @@ mod alone_as_root {
         slow.sort_unstable();
         print_latencies("usual", &usual);
         print_latencies("slow", &slow);
+        print_latencies("after", &read_cold(&path, bytes, 6, reads));
         assert_hedged_within_budget(&mut cluster, reads as u64 * 5);
         // The preferred replica is slow for every third block. Without hedging, a third of the reads
         // would wait for its disk.

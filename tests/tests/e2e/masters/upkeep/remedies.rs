@@ -52,7 +52,7 @@ fn each_dfs_command_of_a_remedy_exists_with_its_options() {
     let files = [
         "dfs-host/src/report/problem.rs",
         "dfs-host/src/report/advice.rs",
-        "dfs-master/src/page/verdict.rs",
+        "dfs-console/src/verdict.rs",
     ];
     let text = String::from_iter(files.map(source));
     let quoted = text.split('`').skip(1).step_by(2);
