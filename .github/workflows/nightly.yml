@@ -21,7 +21,7 @@ jobs:
     outputs:
       parts: ${{ steps.turn.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       # Each group of torture gets a job, so that none meets the time limit. Two groups have their own nights.
@@ -47,7 +47,7 @@ jobs:
       PART: ${{ matrix.part }}
       BUILD: ${{ contains(fromJSON('["fuzzing", "checker", "rehearsal", "masters"]'), matrix.part) && matrix.part || 'tests' }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The tests of rolling upgrades build earlier commits.
@@ -58,11 +58,11 @@ jobs:
           rustup toolchain install stable --profile minimal --no-self-update
           echo "version=$(rustc --version | cut -d ' ' -f 2)" >> "$GITHUB_OUTPUT"
       # scripts/torture fetches restic and an S3 service with it.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Cache the dependencies and tools
-        uses: actions/cache@v4
+        uses: actions/cache@v5
         with:
           path: |
             ~/.cargo/registry
@@ -72,7 +72,7 @@ jobs:
           key: nightly-${{ env.BUILD }}-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock', 'fuzz/Cargo.lock') }}
       - name: Continue the last corpus
         if: matrix.part == 'fuzzing'
-        uses: actions/cache@v4
+        uses: actions/cache@v5
         with:
           path: fuzz/corpus
           key: corpus-${{ github.run_id }}
@@ -102,7 +102,7 @@ jobs:
       - name: Return root's files to the user that saves them
         if: always()
         run: sudo chown -R "$USER" . ~/.cargo ~/.cache
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with:
           name: ${{ matrix.part }}

@@ -16,7 +16,7 @@ jobs:
     runs-on: ${{ matrix.machine }}
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Update Rust
@@ -32,7 +32,7 @@ jobs:
       contents: write
       packages: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # scripts/release reads the commit of the previous release.
