@@ -10,7 +10,7 @@ programs=(
     setfacl:acl mkfs.ext4:e2fsprogs xfs_io:xfsprogs strace:strace ip:iproute2 ss:iproute2 vi:vim-tiny
     nft:nftables curl:curl fscrypt:fscrypt mdb_load:lmdb-utils inotifywait:inotify-tools
     diff:diffutils tar:tar zstd:zstd python3:python3 openssl:openssl btrfs:btrfs-progs
-    /usr/lib/openssh/sftp-server:openssh-sftp-server
+    /usr/lib/openssh/sftp-server:openssh-sftp-server gpg:gpg gpg-agent:gpg-agent dpkg-scanpackages:dpkg-dev
 )
 
 has() { command -v "$1" > /dev/null; }
@@ -125,6 +125,7 @@ lacks() {
     needs "restic 0.17.1 and minio, or micromamba to fetch them" 'test(/snapshots::(offsite|repository)::/)' has_offsite_tools
     needs "the history of git, as in a shallow clone" 'test(masters::upgrade::)' scripts/earlier-builds --check
     needs "Python 3.11 with venv" 'test(masters::python::)' python3 -c 'import ensurepip, tomllib'
+    needs apt 'test(/^publishing::apt_/)' has apt-get
     needs btrfs 'test(as_root::btrfs_)' sh -c 'grep -qw btrfs /proc/filesystems || modprobe btrfs'
     needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'
     needs "Linux 6.6" 'test(the_birth_time_survives)' sh -c '{ echo 6.6; uname -r; } | sort -CV'
@@ -134,4 +135,4 @@ lacks() {
 
 # The tests of e2e that mount nothing.
 mountless='(client_cluster|trust::(wire|guard|blocks|identity)|transfer::(operands|mishaps))::|released::released_commands'
-mountless+='|packaging::(a_|default_|examples_|install_|units_)'
+mountless+='|packaging::(a_|default_|examples_|install_|units_)|publishing::'

@@ -27,6 +27,7 @@ mod packaging;
 mod pauses;
 mod posix;
 mod programs;
+mod publishing;
 mod recovery;
 mod released;
 mod repairs;

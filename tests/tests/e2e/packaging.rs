@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-fn top() -> PathBuf {
+pub(crate) fn top() -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     tests.parent().expect("tests/ is in the top").to_path_buf()
 }
@@ -219,7 +219,7 @@ fn the_quickstart_is_short_and_explains_its_errors() {
 
 /// Runs `script` in a repository with the files that scripts/release edits. A stub replaces
 /// scripts/package.
-fn in_repository(script: &str) {
+pub(crate) fn in_repository(script: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     shell::ok(&format!(
         r#"cd '{}'; mkdir sources; (cd '{}'; cp --parents scripts/release {{.,python}}/Cargo.toml {{.,fuzz,python}}/Cargo.lock "$OLDPWD/sources")
@@ -250,6 +250,16 @@ fn a_release_sets_the_version_and_then_builds_with_checksums() {
         commit
         scripts/release 99.0.0 --out ../out | grep 'publish dfs.deb and SHA256SUMS'
         (cd ../out; grep -x 99.0.0 dfs.deb; sha256sum -c SHA256SUMS)"#,
+    );
+}
+
+#[test]
+fn a_release_lists_each_wheel_with_its_checksum() {
+    in_repository(
+        r#"printf '#!/bin/sh\nmkdir -p $4; for f in a b; do echo $f > $4/$f.whl; done; ls $4/*.whl' > scripts/package
+        commit; scripts/release 99.0.0; commit; scripts/release 99.0.0 --out ../out
+        cd ../out/site/wheels; sha256sum -c ../../SHA256SUMS
+        for f in a b; do grep "href=.$f.whl#sha256=$(echo $f | sha256sum | cut -c -64).>" index.html; done"#,
     );
 }
 
