@@ -26,6 +26,10 @@ jobs:
           fetch-depth: 0
       - name: Update Rust
         run: rustup toolchain install stable --profile minimal --component clippy,rustfmt --no-self-update
+      # scripts/test fetches restic and an S3 service with it. Without them, the off-site tests are skipped.
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
       # Without root, the tests that need namespaces, other users or small disks are skipped.
       - name: Test
         run: sudo env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" .ci/run
