@@ -145,7 +145,9 @@ fn scrub(scene: &Scene<'_>) -> Markup {
         return html! { "unknown" };
     };
     let mut times = Vec::new();
-    for minion in &scene.condition.status.minions {
+    // A new leader never hears of a silent minion's scrubs.
+    let minions = scene.condition.status.minions.iter();
+    for minion in minions.filter(|one| one.liveness == Liveness::Alive) {
         for disk in minion.disks.iter().filter(|disk| disk.failed.is_none()) {
             let own = scrubs
                 .iter()
