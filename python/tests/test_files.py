@@ -143,7 +143,7 @@ def test_a_quota_discards_the_draft(fs, top, shell):
 
 def test_the_permissions_of_the_user_apply(fs, top, shell, python):
     shell(
-        f"""cp -rL etc/dfs/identity/client key; chown -R 65534 key; cd mnt/dfs{top}; mkdir -m 700 closed; mkdir -m 1777 tmp
+        f"""cp -rL var/lib/dfs/identity/client key; chown -R 65534 key; cd mnt/dfs{top}; mkdir -m 700 closed; mkdir -m 1777 tmp
             touch closed/a shown tmp/other; install -m 600 shown secret; chmod 666 tmp/other"""
     )
     code = f"""
