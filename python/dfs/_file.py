@@ -7,6 +7,8 @@ import io
 import operator
 import os
 import sys
+import threading
+import traceback
 import warnings
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
@@ -32,6 +34,7 @@ class File(io.BufferedIOBase):
         self.path = path
         self.mode = mode
         self._options = options
+        self._lock = threading.RLock()
         self._position = self._handle.size() if mode == "ab" else 0
         self._reads = "r" in mode or "+" in mode
         self._is_draft = mode[0] in "wx"
@@ -56,6 +59,8 @@ class File(io.BufferedIOBase):
         if handle is None:
             raise ValueError("I/O operation on closed file")
         if handle.is_inherited() and self.mode == "rb":
+            # A thread of the parent may have held the lock.
+            self._lock = threading.RLock()
             handle = self._handle = connection(self._options).reopen(self.path, handle.ino)
         return handle
 
@@ -94,11 +99,12 @@ class File(io.BufferedIOBase):
         handle = self._open()
         if not self._reads:
             raise io.UnsupportedOperation("the file is not open for reading")
-        if size is None or not 0 <= size <= _LINE:
-            rest = max(handle.size() - self._position, 0)
-            size = rest if size is None or size < 0 else min(size, rest)
-        data = handle.read(size, self._position)
-        self._position += len(data)
+        with self._lock:
+            if size is None or not 0 <= size <= _LINE:
+                rest = max(handle.size() - self._position, 0)
+                size = rest if size is None or size < 0 else min(size, rest)
+            data = handle.read(size, self._position)
+            self._position += len(data)
         return data
 
     def read1(self, size: int = -1, /) -> bytes:
@@ -113,21 +119,24 @@ class File(io.BufferedIOBase):
 
     def readline(self, size: int | None = -1, /) -> bytes:
         left, parts = sys.maxsize if size is None or size < 0 else size, []
-        while data := self.read(min(left, _LINE)):
-            line, found, rest = data.partition(b"\n")
-            parts.append(line + found)
-            self._position -= len(rest)
-            left = 0 if found else left - len(data)
+        self._open()
+        with self._lock:
+            while data := self.read(min(left, _LINE)):
+                line, found, rest = data.partition(b"\n")
+                parts.append(line + found)
+                self._position -= len(rest)
+                left = 0 if found else left - len(data)
         return b"".join(parts)
 
     def write(self, buffer: ReadableBuffer, /) -> int:
-        handle = self._writer()
-        had_gap, self._has_gap = self._has_gap, True
-        view = _bytes_of(buffer)
-        for start in range(0, len(view), _PART):
-            part = buffer if type(buffer) is bytes and len(view) <= _PART else bytes(view[start : start + _PART])
-            self._position = handle.write(part, self._position)
-        self._has_gap = had_gap
+        self._writer()
+        with self._lock:
+            had_gap, self._has_gap = self._has_gap, True
+            view = _bytes_of(buffer)
+            for start in range(0, len(view), _PART):
+                part = buffer if type(buffer) is bytes and len(view) <= _PART else bytes(view[start : start + _PART])
+                self._position = self._open().write(part, self._position)
+            self._has_gap = had_gap
         return len(view)
 
     def truncate(self, size: int | None = None, /) -> int:
@@ -138,6 +147,8 @@ class File(io.BufferedIOBase):
     def _writer(self) -> Handle:
         if not self.writable():
             raise io.UnsupportedOperation("the file is not open for writing")
+        if self._open().is_inherited():
+            raise OSError(errno.EBADF, "the file belongs to the parent process; open it again", self.path)
         return self._open()
 
     def flush(self) -> None:
@@ -150,9 +161,13 @@ class File(io.BufferedIOBase):
         Libraries also close a file when they fail halfway. A draft is therefore discarded if an exception
         has been raised since its open and is still being handled. That exception is then raised again.
         """
-        handle, self._handle = self._handle, None
-        if handle is None or self.mode == "rb" or handle.is_inherited():
+        if self._is_draft and not self.closed and _is_finalizer():
+            self.abandon()
+        if self._handle is None or self.mode == "rb" or self._handle.is_inherited():
+            self._handle = None
             return
+        with self._lock:
+            handle, self._handle = self._handle, None
         if self._is_draft:
             failure = sys.exception()
             if failure is not None and failure is not self._exception_at_open:
@@ -189,6 +204,10 @@ class File(io.BufferedIOBase):
     ) -> None:
         if error is None:
             self.close()
+        elif isinstance(error, SystemExit | GeneratorExit):
+            # These print no traceback.
+            self.abandon()
+            self.close()
         else:
             self.discard()
 
@@ -207,6 +226,48 @@ class File(io.BufferedIOBase):
     def __del__(self) -> None:
         self.abandon()
         self.close()
+
+
+class Compressed(io.BufferedIOBase):
+    """A compressor that also closes its file. Those of the standard library do not."""
+
+    def __init__(self, compressor: io.BufferedIOBase, file: File) -> None:
+        self._compressor = compressor
+        self._file = file
+        self._is_closed = False
+
+    @property
+    def closed(self) -> bool:
+        return self._is_closed
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, buffer: ReadableBuffer, /) -> int:
+        return self._compressor.write(buffer)
+
+    def tell(self) -> int:
+        return self._compressor.tell()
+
+    def flush(self) -> None:
+        """Does nothing, because the compressor's flush would make the file larger."""
+
+    def close(self) -> None:
+        was_closed, self._is_closed = self._is_closed, True
+        if not was_closed and not self._file.closed:
+            with self._file:
+                self._compressor.close()
+
+    def _dealloc_warn(self, _: object) -> None:
+        self.__del__()
+
+    def __del__(self) -> None:
+        self.close()
+
+
+def _is_finalizer() -> bool:
+    """Whether the caller is a `__del__`, as that of a library's writer that the program has lost."""
+    return any(frame.f_code.co_name == "__del__" for frame, _ in traceback.walk_stack(sys._getframe()))
 
 
 def _bytes_of(buffer: ReadableBuffer) -> memoryview:

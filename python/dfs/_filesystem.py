@@ -6,6 +6,7 @@ import contextlib
 import datetime
 import errno
 import glob
+import io
 import operator
 import os
 import posixpath
@@ -14,9 +15,11 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from fsspec import AbstractFileSystem, register_implementation
+from fsspec.compression import compr
+from fsspec.core import get_compression
 from fsspec.utils import stringify_path
 
-from ._file import File
+from ._file import Compressed, File
 from ._native import Connection
 from ._sessions import Options, connection
 
@@ -48,12 +51,14 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
         auto_mkdir: bool = True,
         **options: Any,
     ) -> None:
-        unknown = options.keys() - {"use_listings_cache", "listings_expiry_time", "max_paths"}
+        unknown = options.keys() - {"use_listings_cache", "listings_expiry_time", "max_paths", "asynchronous"}
         if unknown:
             raise TypeError(f"dfs has no option {min(unknown)!r}; it has master, identity, timeout and auto_mkdir")
         super().__init__()
         self._options = Options(master, None if identity is None else os.path.expanduser(identity), timeout)
         self.auto_mkdir = auto_mkdir
+        # The class needs no master to strip a URL, but an instance must not take that of another cluster.
+        self.__dict__["_strip_protocol"] = self._own_path
 
     @property
     def _cluster(self) -> Connection:
@@ -70,10 +75,35 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
             text = text.removeprefix("dfs://").partition("/")[2]
         return "/" + text.strip("/")
 
+    def _own_path(self, path: Any) -> Any:
+        for one in path if isinstance(path, list) else [path]:
+            master = self._get_kwargs_from_urls(one).get("master") if isinstance(one, str) else None
+            if master not in (None, self._options.master):
+                raise ValueError(f"{one!r} names the master {master!r}; a path needs three slashes, as in dfs:///a")
+        return type(self)._strip_protocol(path)
+
     @staticmethod
     def _get_kwargs_from_urls(url: str) -> dict[str, str]:
         master = url.removeprefix("dfs://").partition("/")[0] if url.startswith("dfs://") else ""
         return {"master": master} if master else {}
+
+    def open(
+        self,
+        path: Path,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: Any = None,
+        compression: str | None = None,
+        **options: Any,
+    ) -> Any:
+        name = self._strip_protocol(path)
+        compression = compression and get_compression(name, compression)
+        if compression and "b" in mode and mode[0] != "r":
+            file = super().open(name, mode, **options)
+            return Compressed(compr[compression](file, mode=mode[0]), file)
+        file = super().open(name, mode, compression=compression, **options)
+        # Each append waits for the cluster.
+        return io.BufferedWriter(file, 64 << 10) if mode == "ab" and not self._intrans else file
 
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **_: Any) -> File:
         try:
@@ -86,7 +116,16 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def info(self, path: Path, **_: Any) -> dict[str, Any]:
         name = self._strip_protocol(path)
-        return _info(name, self._cluster.stat(name, True))
+        return _info(name, self._stat(name, True))
+
+    def _stat(self, name: str, follow: bool) -> Stat:
+        try:
+            return self._cluster.stat(name, follow)
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                raise
+        # The link leads out of the file system.
+        return self._cluster.stat(name, False)
 
     def ls(self, path: Path, detail: bool = True, **_: Any) -> list[Any]:
         name = self._strip_protocol(path)
@@ -114,7 +153,7 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def _kind(self, path: Path, follow: bool = True) -> str | None:
         try:
-            return self._cluster.stat(self._strip_protocol(path), follow)[0]
+            return self._stat(self._strip_protocol(path), follow)[0]
         except _ABSENT:
             return None
 

@@ -1,11 +1,12 @@
 """The connections of this process. A forked child opens its own, and each ends with its process."""
 
 import contextlib
+import io
 import multiprocessing.util
 import os
 import threading
 import weakref
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from ._native import Connection
 
@@ -16,37 +17,31 @@ class Options(NamedTuple):
     timeout: float | None
 
 
-class Writer(Protocol):
-    @property
-    def closed(self) -> bool: ...
-    def abandon(self) -> None: ...
-
-
-writers: weakref.WeakSet[Writer] = weakref.WeakSet()
-_connections: dict[Options, Connection] = {}
+writers: weakref.WeakSet[io.IOBase] = weakref.WeakSet()
+# A connection works for the user and the group that have opened it.
+_Key = tuple[Options, int, int]
+_connections: dict[_Key, Connection] = {}
 # A lock of the parent may be held by a thread that the child lacks.
-_locks: dict[tuple[int, Options], threading.RLock] = {}
+_locks: dict[tuple[int, _Key], threading.RLock] = {}
 
 
 def connection(options: Options) -> Connection:
-    known = _connections.get(options)
+    key = options, os.geteuid(), os.getegid()
+    known = _connections.get(key)
     if known is not None and known.is_usable():
         return known
-    with _locks.setdefault((os.getpid(), options), threading.RLock()):
-        known = _connections.get(options)
+    with _locks.setdefault((os.getpid(), key), threading.RLock()):
+        known = _connections.get(key)
         if known is None or not known.is_usable():
-            known = _connections[options] = Connection(*options)
+            known = _connections[key] = Connection(*options)
             # Unlike atexit, this also runs in the children of multiprocessing.
-            multiprocessing.util.Finalize(None, _end, (options,), exitpriority=-100)
+            multiprocessing.util.Finalize(None, _end, (key,), exitpriority=-100)
         return known
 
 
-def _end(options: Options) -> None:
-    files = list(writers)
-    for file in files:
-        file.abandon()
-    # The interpreter closes the other files later, after the buffers around them.
-    if all(file.closed for file in files) and (ending := _connections.pop(options, None)):
-        # The session expires otherwise.
+def _end(key: _Key) -> None:
+    """Ends a session that no thread and no open file still needs. Any other ends with the interpreter, or expires."""
+    is_idle = threading.active_count() == 1 and all(file.closed for file in list(writers))
+    if is_idle and (ending := _connections.pop(key, None)):
         with contextlib.suppress(OSError):
             ending.shutdown()

@@ -1,7 +1,8 @@
 //! Runs a call without the interpreter's lock, and turns its failure into an exception.
 //!
 //! The library's calls cannot be cancelled. The main thread therefore lets a deputy make them, and handles
-//! signals meanwhile. After Ctrl-C, the deputy ends its call unobserved.
+//! signals meanwhile. After Ctrl-C, the deputy ends its call unobserved. Later calls wait for an
+//! interrupted change, which would otherwise overwrite their results.
 
 use crate::fork::{Local, inside};
 use pyo3::{exceptions::PyOSError, prelude::*};
@@ -10,7 +11,10 @@ use std::{
     io::{Error, ErrorKind, Result},
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
-    sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel},
+    sync::{
+        Arc,
+        mpsc::{RecvTimeoutError, Sender, channel, sync_channel},
+    },
     thread,
     time::Duration,
 };
@@ -20,19 +24,26 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Job = Box<dyn FnOnce() + Send>;
 
+/// Whether a call may change a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    None,
+    Change,
+}
+
 thread_local! {
-    /// The main thread's idle deputy.
-    static DEPUTY: Cell<Option<Local<SyncSender<Job>>>> = const { Cell::new(None) };
+    /// The main thread's deputy, and the effect of the interrupted calls that it may still make.
+    static DEPUTY: Cell<Option<(Local<Sender<Job>>, Effect)>> = const { Cell::new(None) };
 }
 
 /// Runs `call`. An exception names `path`.
 pub fn run<T: Send + 'static>(
     py: Python<'_>,
-    path: Option<&Path>,
+    (path, effect): (Option<&Path>, Effect),
     call: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> PyResult<T> {
     let result = match is_main_thread() {
-        true => through_deputy(py, call)?,
+        true => through_deputy(py, effect, call)?,
         false => py.detach(|| guarded(call)),
     };
     result.map_err(|error| exception(&error, path))
@@ -55,16 +66,20 @@ fn is_main_thread() -> bool {
 
 fn through_deputy<T: Send + 'static>(
     py: Python<'_>,
+    effect: Effect,
     call: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> PyResult<Result<T>> {
-    // A signal's handler may make calls too, and then finds no idle deputy.
-    let deputy = match DEPUTY.take().filter(Local::is_usable) {
-        Some(deputy) => deputy,
-        None => start_deputy()?,
+    // A signal's handler may make calls too, and then finds no deputy.
+    let (deputy, earlier) = match DEPUTY.take().filter(|(deputy, _)| deputy.is_usable()) {
+        Some(found) => found,
+        None => (start_deputy()?, Effect::None),
     };
-    let (answer, mut answered) = sync_channel(1);
+    let ((answer, mut answered), waiter) = (sync_channel(1), Arc::new(()));
+    let waits = Arc::downgrade(&waiter);
     let job = move || {
-        if let Err(unobserved) = answer.send(guarded(call)) {
+        if waits.strong_count() == 0 {
+            inside(|| drop(call));
+        } else if let Err(unobserved) = answer.send(guarded(call)) {
             inside(|| drop(unobserved));
         }
     };
@@ -74,11 +89,17 @@ fn through_deputy<T: Send + 'static>(
         let answered = &mut answered;
         match py.detach(move || answered.recv_timeout(SIGNAL_INTERVAL)) {
             Ok(result) => {
-                DEPUTY.set(Some(deputy));
+                DEPUTY.set(Some((deputy, Effect::None)));
                 return Ok(result);
             }
-            Err(RecvTimeoutError::Timeout) => py.check_signals()?,
             Err(RecvTimeoutError::Disconnected) => return Ok(Err(has_ended())),
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        if let Err(interruption) = py.check_signals() {
+            if [effect, earlier].contains(&Effect::Change) {
+                DEPUTY.set(Some((deputy, Effect::Change)));
+            }
+            return Err(interruption);
         }
         if deputy.is_inherited() {
             return Ok(Err(Error::other("the call belongs to the parent process")));
@@ -86,8 +107,12 @@ fn through_deputy<T: Send + 'static>(
     }
 }
 
-fn start_deputy() -> Result<Local<SyncSender<Job>>> {
-    let (sender, jobs) = sync_channel::<Job>(1);
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the queue grows only by one job for each Ctrl-C"
+)]
+fn start_deputy() -> Result<Local<Sender<Job>>> {
+    let (sender, jobs) = channel::<Job>();
     let work = move || jobs.into_iter().for_each(|job| job());
     thread::Builder::new()
         .name("dfs-calls".to_owned())

@@ -1,7 +1,7 @@
 //! [`Connection`]: the calls that take a path.
 
 use crate::{
-    calls::{exception, guarded, run},
+    calls::{Effect, exception, guarded, run},
     file::Handle,
     fork::{Local, note_awake},
 };
@@ -66,10 +66,11 @@ impl Connection {
         &self,
         py: Python<'_>,
         path: PathBuf,
+        effect: Effect,
         call: impl FnOnce(&FileSystem, &Path) -> Result<T> + Send + 'static,
     ) -> PyResult<T> {
         let (dfs, named) = (self.0.get()?.clone(), path.clone());
-        run(py, Some(&named), move || call(&dfs, &path))
+        run(py, (Some(&named), effect), move || call(&dfs, &path))
     }
 }
 
@@ -92,8 +93,10 @@ impl Connection {
             }
             options.timeout = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
         }
-        run(py, None, move || FileSystem::connect_with(&options))
-            .map(|dfs| Connection(Local::new(dfs)))
+        run(py, (None, Effect::None), move || {
+            FileSystem::connect_with(&options)
+        })
+        .map(|dfs| Connection(Local::new(dfs)))
     }
 
     fn is_usable(&self) -> bool {
@@ -101,8 +104,8 @@ impl Connection {
     }
 
     fn shutdown(&self, py: Python<'_>) -> PyResult<()> {
-        let dfs = self.0.get()?.clone();
-        run(py, None, move || dfs.shutdown(FAREWELL))
+        let dfs = self.0.get()?;
+        Ok(py.detach(|| guarded(|| dfs.shutdown(FAREWELL)))?)
     }
 
     fn open(&self, py: Python<'_>, path: PathBuf, mode: &str) -> PyResult<Handle> {
@@ -118,17 +121,26 @@ impl Connection {
                 )));
             }
         };
-        let file = self.at(py, path.clone(), move |dfs, path| dfs.open_with(path, mode))?;
+        let effect = if mode == Mode::Append {
+            Effect::Change
+        } else {
+            Effect::None
+        };
+        let file = self.at(py, path.clone(), effect, move |dfs, path| {
+            dfs.open_with(path, mode)
+        })?;
         Ok(Handle::new(file, path))
     }
 
     fn reopen(&self, py: Python<'_>, path: PathBuf, ino: u64) -> PyResult<Handle> {
-        let file = self.at(py, path.clone(), move |dfs, _| dfs.reopen(ino))?;
+        let file = self.at(py, path.clone(), Effect::None, move |dfs, _| {
+            dfs.reopen(ino)
+        })?;
         Ok(Handle::new(file, path))
     }
 
     fn stat(&self, py: Python<'_>, path: PathBuf, follow: bool) -> PyResult<Stat> {
-        let found = self.at(py, path, move |dfs, path| match follow {
+        let found = self.at(py, path, Effect::None, move |dfs, path| match follow {
             true => dfs.metadata(path),
             false => dfs.symlink_metadata(path),
         })?;
@@ -137,7 +149,7 @@ impl Connection {
 
     fn read_dir(&self, py: Python<'_>, path: PathBuf) -> PyResult<Vec<(OsString, Stat)>> {
         let entries = self
-            .at(py, path, |dfs, path| dfs.read_dir(path))?
+            .at(py, path, Effect::None, |dfs, path| dfs.read_dir(path))?
             .into_iter();
         Ok(entries
             .map(|entry| (entry.name, stat_of(&entry.metadata)))
@@ -145,23 +157,25 @@ impl Connection {
     }
 
     fn create_dir(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        self.at(py, path, |dfs, path| dfs.create_dir(path))
+        self.at(py, path, Effect::Change, |dfs, path| dfs.create_dir(path))
     }
 
     fn create_dir_all(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        self.at(py, path, |dfs, path| dfs.create_dir_all(path))
+        self.at(py, path, Effect::Change, |dfs, path| {
+            dfs.create_dir_all(path)
+        })
     }
 
     fn rename(&self, py: Python<'_>, path: PathBuf, to: PathBuf) -> PyResult<()> {
-        self.at(py, path, |dfs, path| dfs.rename(path, to))
+        self.at(py, path, Effect::Change, |dfs, path| dfs.rename(path, to))
     }
 
     fn remove_file(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        self.at(py, path, |dfs, path| dfs.remove_file(path))
+        self.at(py, path, Effect::Change, |dfs, path| dfs.remove_file(path))
     }
 
     fn remove_dir(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        self.at(py, path, |dfs, path| dfs.remove_dir(path))
+        self.at(py, path, Effect::Change, |dfs, path| dfs.remove_dir(path))
     }
 
     /// Returns the bytes or the exception of each range.
@@ -169,7 +183,9 @@ impl Connection {
         let (dfs, ranges) = (self.0.get()?.clone(), Arc::new(ranges));
         let (shared, next) = (ranges.clone(), Arc::new(AtomicUsize::new(0)));
         let taken = next.clone();
-        let results = run(py, None, move || Ok(read_all(&dfs, &shared, &taken)));
+        let results = run(py, (None, Effect::None), move || {
+            Ok(read_all(&dfs, &shared, &taken))
+        });
         // After Ctrl-C, the threads begin no further range.
         next.store(ranges.len(), Ordering::Relaxed);
         let converted = results?.into_iter().map(|(at, result)| match result {

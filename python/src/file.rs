@@ -1,7 +1,7 @@
 //! [`Handle`]: the calls of an open file. Those that need no wait run on the calling thread.
 
 use crate::{
-    calls::{exception, guarded, run},
+    calls::{Effect, exception, guarded, run},
     fork::Local,
 };
 use dfs_client::File;
@@ -37,10 +37,11 @@ impl Handle {
     fn wait<T: Send + 'static>(
         &self,
         py: Python<'_>,
+        effect: Effect,
         call: impl FnOnce(&File) -> Result<T> + Send + 'static,
     ) -> PyResult<T> {
         let file = self.named(self.file.get())?.clone();
-        run(py, Some(&self.path), move || call(&file))
+        run(py, (Some(&self.path), effect), move || call(&file))
     }
 
     /// Runs a call that never waits, and that copies up to `bytes`.
@@ -67,7 +68,7 @@ impl Handle {
     fn size(&self, py: Python<'_>) -> PyResult<u64> {
         let known = self.at_once(py, 0, |file| Ok(file.try_metadata()))?;
         Ok(known
-            .map_or_else(|| self.wait(py, File::metadata), Ok)?
+            .map_or_else(|| self.wait(py, Effect::None, File::metadata), Ok)?
             .len())
     }
 
@@ -79,7 +80,7 @@ impl Handle {
                 let (rest, at) = (len - filled, offset.saturating_add(filled as u64));
                 let known = self.at_once(py, rest, |file| Ok(file.try_read_bytes_at(rest, at)))?;
                 let part = known.map_or_else(
-                    || self.wait(py, move |file| file.read_bytes_at(rest, at)),
+                    || self.wait(py, Effect::None, move |file| file.read_bytes_at(rest, at)),
                     Ok,
                 )?;
                 let (count, target) = (part.len(), &mut buffer[filled..][..part.len()]);
@@ -109,16 +110,20 @@ impl Handle {
             Some(end) => Ok(end),
             None => {
                 let bytes = bytes.to_vec();
-                self.wait(py, move |file| file.write_all_at(&bytes, offset))
+                self.wait(py, Effect::Change, move |file| {
+                    file.write_all_at(&bytes, offset)
+                })
             }
         }
     }
 
     fn truncate(&self, py: Python<'_>, size: u64) -> PyResult<()> {
-        self.wait(py, move |file| file.set_len(size))
+        self.wait(py, Effect::Change, move |file| file.set_len(size))
     }
 
     fn commit(&self, py: Python<'_>) -> PyResult<()> {
-        self.wait(py, File::commit)
+        // After Ctrl-C during the longer first step, a draft gets no name.
+        self.wait(py, Effect::Change, File::sync_all)?;
+        self.wait(py, Effect::Change, File::commit)
     }
 }

@@ -12,7 +12,9 @@ use pyo3::prelude::*;
 /// Panics as a defect of the library would. Only tests call it.
 #[pyfunction]
 fn panic(py: Python<'_>) -> PyResult<()> {
-    calls::run(py, None, || panic!("a test has asked for this"))
+    calls::run(py, (None, calls::Effect::None), || {
+        panic!("a test has asked for this")
+    })
 }
 
 #[pymodule]

@@ -6,8 +6,10 @@ import io
 import os
 import pickle
 import random
+from concurrent.futures import ThreadPoolExecutor
 
 import pandas
+import pyarrow.parquet
 import pytest
 
 import dfs
@@ -63,17 +65,60 @@ def test_a_draft_appears_whole_or_not_at_all(fs, top, shell):
             fs.pipe(path, b"half")
             raise KeyError
 
-    for failure in (fail_inside, fail_in_a_wrapper, fail_in_pandas, fail_in_a_transaction):
+    def fail_in_a_compressor():
+        with fs.open(path, "wb", compression="gzip") as file:
+            file.write(b"half")
+            raise KeyError
+
+    for failure in (fail_inside, fail_in_a_compressor, fail_in_a_wrapper, fail_in_pandas, fail_in_a_transaction):
         with pytest.raises(KeyError):
             failure()
         assert fs.cat(f"{top}/*") == {path: b"old"}, failure
     for mode, half in (("wb", b"half"), ("w", "half")):
         with pytest.warns(RuntimeWarning, match="never closed"):
             fs.open(path, mode).write(half)
+    table = pyarrow.table({"a": [1]})
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        pyarrow.parquet.ParquetWriter(path, table.schema, filesystem=fs).write_table(table)
     with fs.open(path, "wb") as file:
         file.write(b"new")
         assert shell(f"ls -A mnt/dfs{top}; cat mnt/dfs{path}") == "a\nold"
     assert shell(f"ls -A mnt/dfs{top}; cat mnt/dfs{path}") == "a\nnew"
+
+
+@pytest.mark.parametrize("compression", ["gzip", "bz2", "xz", "zip"])
+def test_a_compressed_file_appears_at_its_close(fs, top, compression):
+    for mode, content in (("", "text"), ("b", b"bytes")):
+        with fs.open(f"{top}/a", f"w{mode}", compression=compression) as file:
+            file.write(content)
+        with fs.open(f"{top}/a", f"r{mode}", compression=compression) as file:
+            assert file.read() == content
+
+
+def test_threads_share_a_file_without_losing_or_repeating_a_byte(fs, top):
+    parts = [bytes([n]) * 100_000 for n in range(200)]
+    with ThreadPoolExecutor(4) as pool:
+        with fs.open(f"{top}/a", "wb") as file:
+            list(pool.map(file.write, parts))
+        with fs.open(f"{top}/a") as file:
+            assert sorted(pool.map(file.read, map(len, parts))) == parts
+
+
+def test_a_url_with_another_master_is_refused(fs, top):
+    with pytest.raises(ValueError, match="three slashes"):
+        fs.rm(f"dfs://old{top}", recursive=True)
+    assert fs.exists(f"dfs://{top}")
+
+
+def test_a_link_out_of_the_file_system_is_only_a_link(fs, top, shell):
+    shell(f"ln -s /etc/passwd mnt/dfs{top}/a")
+    assert (fs.info(f"{top}/a")["type"], fs.du(top)) == ("link", len("/etc/passwd"))
+
+
+def test_a_later_exit_handler_can_close_a_draft(fs, top, python):
+    code = f"import atexit; atexit.register(lambda: file.close()); import dfs; file = dfs.FileSystem().open('{top}/a', 'w')"
+    assert python(f"os.execv(sys.executable, [sys.executable, '-c', {code!r}])").communicate() == ("", "")
+    assert fs.exists(f"{top}/a")
 
 
 def test_only_one_of_two_exclusive_drafts_appears(fs, top):
@@ -147,7 +192,8 @@ def test_the_permissions_of_the_user_apply(fs, top, shell, python):
             touch closed/a shown tmp/other; install -m 600 shown secret; chmod 666 tmp/other"""
     )
     code = f"""
-os.setgroups([]); os.setgid(65534); os.setuid(65534); os.umask(0o027)
+fs.cat('{top}/secret')
+os.setgroups([]); os.setgid(65534); os.setuid(65534)
 for call, path in [(fs.cat, 'closed/a'), (fs.ls, 'closed'), (fs.cat, 'secret'), (fs.touch, 'shown'), (fs.touch, 'new'),
                    (fs.rm, 'shown'), (fs.mkdir, 'new'), (fs.rm, 'tmp/other'), (fs.touch, 'tmp/other'),
                    (lambda path: fs.open(path, 'ab'), 'shown'), (lambda path: fs.mv(path, '{top}/tmp/b'), 'tmp/other')]:
@@ -156,6 +202,7 @@ for call, path in [(fs.cat, 'closed/a'), (fs.ls, 'closed'), (fs.cat, 'secret'), 
         print('may use', path)
     except PermissionError:
         pass
+os.umask(0o027)
 fs.pipe('{top}/tmp/own', fs.cat('{top}/shown'))"""
     masters = shell("sed -n 's/^master = \"\\(.*\\)\"/\\1/p' etc/dfs/mount.toml").strip()
     user = python(code, DFS_IDENTITY=f"{os.environ['DFS_ROOT']}/key", DFS_MASTER=masters)

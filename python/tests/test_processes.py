@@ -43,7 +43,9 @@ draft.close()"""
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("work", ["fs.cat(path)", "fs.pipe(path, b'own')", "f = fs.open(path, 'ab'); f.write(b'.')"])
+@pytest.mark.parametrize(
+    "work", ["fs.cat(path)", "fs.pipe(path, b'own')", "f = fs.open(path, 'ab'); f.write(b'.'); f.flush()"]
+)
 @pytest.mark.parametrize("pause", [0, 1])
 def test_a_killed_process_delays_a_writer_for_less_than_a_second(fs, python, work, pause):
     """With a pause, the session is silent already."""
@@ -56,6 +58,7 @@ def test_a_killed_process_delays_a_writer_for_less_than_a_second(fs, python, wor
     began = time.monotonic()
     with fs.open(path, "ab") as file:
         file.write(b"more")
+        file.flush()
         assert time.monotonic() - began < 1
     assert fs.cat(path).endswith(b"more")
 
@@ -87,3 +90,42 @@ print(fs.exists('{top}/b'))"""
     assert [waiter.stdout.readline() for _ in range(4)] == ["True\n"] * 4
     signal_masters(signal.SIGCONT)
     assert waiter.communicate("\n") == ("False\n", "")
+
+
+def test_a_stopped_appender_causes_no_conflict(fs, top, python, shell):
+    code = f"""
+with fs.open('{top}/log', 'ab') as file:
+    file.write(b'1'); file.flush(); print(); input(); file.write(b'3')"""
+    appender = python(code)
+    appender.stdout.readline()
+    appender.send_signal(signal.SIGSTOP)
+    shell(f"printf 2 >> mnt/dfs{top}/log")
+    appender.send_signal(signal.SIGCONT)
+    assert appender.communicate("\n") == ("", "")
+    assert fs.cat(f"{top}/log") == b"123"
+
+
+@pytest.mark.alone
+def test_an_interrupted_close_overwrites_no_later_write(fs, top, python):
+    code = f"""
+import signal, threading
+file = fs.open('{top}/a', 'wb')
+file.write(bytes(900_000))
+print()
+input()
+threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGINT)).start()
+try:
+    file.close()
+except KeyboardInterrupt:
+    print('interrupted')
+fs.pipe('{top}/a', b'later')
+print(sum(open(f'/proc/self/task/{{one}}/comm').read().startswith('dfs-calls') for one in os.listdir('/proc/self/task')))"""
+    writer = python(code)
+    writer.stdout.readline()
+    signal_masters(signal.SIGSTOP)
+    print(file=writer.stdin, flush=True)
+    assert writer.stdout.readline() == "interrupted\n"
+    signal_masters(signal.SIGCONT)
+    # No second thread is left with the interrupted call.
+    assert writer.communicate() == ("1\n", "")
+    assert fs.cat(f"{top}/*") == {f"{top}/a": b"later"}

@@ -16,6 +16,10 @@ use dfs_proto::{
     wire::Address,
 };
 use dfs_trust::Role;
+use nix::{
+    errno::Errno,
+    unistd::{AccessFlags, access},
+};
 use parking_lot::Mutex;
 use std::{
     env,
@@ -81,6 +85,13 @@ impl Connection {
                 .map_err(|why| Error::new(ErrorKind::PermissionDenied, why))?,
             None => clusters::client_keyring(masters.first()),
         };
+        if let [Address::Unix(socket)] = &masters[..]
+            && access(socket, AccessFlags::W_OK) == Err(Errno::EACCES)
+        {
+            let why = "this user has no identity; `dfs invite client` on a master's machine prints a token for \
+                       `dfs join TOKEN --identity ~/.config/dfs`";
+            return Err(Error::new(ErrorKind::PermissionDenied, why));
+        }
         let program = procfs::read("self", "comm")
             .unwrap_or_default()
             .trim()

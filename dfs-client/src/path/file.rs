@@ -37,6 +37,7 @@ pub enum Mode {
     /// Creates a file or empties it, and then writes it.
     Create,
     /// Writes at the end of a file, which it creates if needed. Other writers cannot split a write of up to 1 MiB.
+    /// Each write waits for the cluster, so put small ones through a `BufWriter`.
     Append,
     /// Writes a draft, which gets its name at [`File::close`]. It then replaces any file with that name, and
     /// takes its permissions. A draft that is dropped leaves no trace.
@@ -53,7 +54,7 @@ pub struct File {
     handle: Arc<OpenFile>,
     mode: Mode,
     position: u64,
-    /// The directory and the name that a draft will get.
+    /// The directory and the name of a file that is open for writing.
     place: Option<(Remote, Name)>,
     /// A draft with a failed write has a gap, so it must never get its name.
     has_failed: AtomicBool,
@@ -81,17 +82,20 @@ impl File {
             Some(attr) => check_regular(attr.kind)?,
             None => {}
         }
-        let (handle, place) = match mode {
-            Mode::Read => (parent.open_to_read(&name)?.file, None),
+        let handle = match mode {
+            Mode::Read => parent.open_to_read(&name)?.file,
             Mode::Replace | Mode::New => {
                 parent.check_change(&name)?;
                 unless(ErrorKind::NotFound, parent.check_writable(&name))?;
-                let (_, handle) =
-                    at.wait(at.dfs.create_unnamed(parent.inode, NEW_MODE, at.caller))?;
-                (handle, Some((parent, name)))
+                at.wait(
+                    at.dfs
+                        .create_unnamed(parent.inode, NEW_MODE, at.present_caller()),
+                )?
+                .1
             }
-            _ => (open_in_place(&parent, &name, mode)?, None),
+            _ => open_in_place(&parent, &name, mode)?,
         };
+        let place = (mode != Mode::Read).then_some((parent, name));
         Ok(File {
             place,
             ..File::of(connection, handle, mode)
@@ -163,7 +167,14 @@ impl File {
     pub fn write_all_at(&self, bytes: &[u8], offset: u64) -> Result<u64> {
         let place = self.write_place(offset)?;
         let at = &self.connection.root.session;
-        let written = at.wait(self.handle.write(place, bytes, at.user.uid != 0));
+        let written = at.wait(async {
+            let first = self.handle.write(place, bytes, at.user.uid != 0).await?;
+            // Another appender waits only briefly for this one, whose buffer would then be a conflict.
+            match place {
+                None => self.handle.flush().await.map(|()| first),
+                Some(_) => Ok(first),
+            }
+        });
         self.note(written).map(|first| first + bytes.len() as u64)
     }
 
@@ -172,7 +183,7 @@ impl File {
         let place = self
             .write_place(offset)
             .ok()
-            .filter(|_| (1..=PART_BYTES).contains(&bytes.len()))?;
+            .filter(|place| place.is_some() && (1..=PART_BYTES).contains(&bytes.len()))?;
         let at = &self.connection.root.session;
         let _entered = at.threads.runtime.enter();
         let written = self.handle.try_write(place, bytes, at.user.uid != 0)?;
@@ -220,11 +231,13 @@ impl File {
     #[doc(hidden)]
     pub fn commit(&self) -> Result<()> {
         let at = &self.connection.root.session;
-        if self.mode == Mode::Read {
+        let Some((parent, name)) = &self.place else {
             return Ok(());
-        }
+        };
+        // Its sync then reports no earlier loss, which would be that of another file.
+        let directory = at.dfs.open_directory(parent.inode);
         self.sync_all()?;
-        if let Some((parent, name)) = &self.place {
+        if matches!(self.mode, Mode::Replace | Mode::New) {
             if self.has_failed.load(Ordering::Relaxed) {
                 return Err(Error::other(
                     "an earlier write has failed, so the file was discarded",
@@ -238,7 +251,7 @@ impl File {
                 parent.link_over(&draft, name)?;
             }
         }
-        at.wait(at.dfs.sync_names())
+        at.wait(at.dfs.sync_directory(&directory))
     }
 }
 
@@ -272,7 +285,10 @@ fn open_in_place(parent: &Remote, name: &Name, mode: Mode) -> Result<Arc<OpenFil
             None if mode == Mode::Update => return Err(Errno::ENOENT.into()),
             None => parent.check_change(name)?,
         }
-        let created = at.wait(at.dfs.create(parent.inode, name, NEW_MODE, at.caller));
+        let created = at.wait(
+            at.dfs
+                .create(parent.inode, name, NEW_MODE, at.present_caller()),
+        );
         if let Some((_, handle)) = unless(ErrorKind::AlreadyExists, created)? {
             return Ok(handle);
         }

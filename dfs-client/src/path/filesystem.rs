@@ -5,7 +5,7 @@ use super::{
     connection::{Connection, Options},
     file::{File, Mode},
     metadata::{DirEntry, Metadata},
-    tree::{Directory, unless},
+    tree::unless,
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
@@ -27,7 +27,7 @@ use std::{
 
 /// A cluster's file system, by path and without a mount. All paths begin at its root.
 ///
-/// Calls block, and obey the permissions of this process's user. Clones share one session, which ends when
+/// Calls block, and obey the permissions of the user that has connected. Clones share one session, which ends when
 /// the last clone and the last [`File`] are dropped.
 #[derive(Clone)]
 pub struct FileSystem(Arc<Connection>);
@@ -133,7 +133,13 @@ impl FileSystem {
             (parent, Some(name))
                 if unless(ErrorKind::NotFound, parent.lookup(&name))?.is_none() =>
             {
-                parent.make(&name, &Make::Directory, 0o777)
+                parent.check_change(&name)?;
+                let (at, what) = (&parent.session, Make::Directory);
+                at.wait(
+                    at.dfs
+                        .make(parent.inode, &name, what, 0o777, at.present_caller()),
+                )
+                .map(drop)
             }
             _ => Err(Errno::EEXIST.into()),
         }
@@ -141,15 +147,21 @@ impl FileSystem {
 
     /// Creates a directory and its parents, as far as they are missing.
     pub fn create_dir_all(&self, path: impl AsRef<Path>) -> Result<()> {
-        let is_there = |path: &&Path| self.metadata(path).is_ok_and(|found| found.is_dir());
-        let missing = Vec::from_iter(path.as_ref().ancestors().take_while(|one| !is_there(one)));
-        for directory in missing.iter().rev() {
-            match self.create_dir(directory) {
-                Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-                Err(error) if *directory == path.as_ref() && !is_there(directory) => {
-                    return Err(error);
-                }
-                _ => {}
+        let mut missing = Vec::new();
+        for directory in path.as_ref().ancestors() {
+            match unless(ErrorKind::NotFound, self.metadata(directory))? {
+                Some(found) if found.is_dir() => break,
+                _ => missing.push(directory),
+            }
+        }
+        for directory in missing.into_iter().rev() {
+            let is_made = unless(ErrorKind::AlreadyExists, self.create_dir(directory))?.is_some();
+            // Another client may have made it meanwhile.
+            if !is_made
+                && !unless(ErrorKind::NotFound, self.metadata(directory))?
+                    .is_some_and(|found| found.is_dir())
+            {
+                return Err(Errno::EEXIST.into());
             }
         }
         Ok(())

@@ -112,6 +112,14 @@ impl Session {
         result
     }
 
+    /// The owner of a new file, with the umask that the process has now.
+    pub(super) fn present_caller(&self) -> Caller {
+        Caller {
+            umask: this_umask(),
+            ..self.caller
+        }
+    }
+
     /// A number that grows with any progress, or `None` while no call waits.
     pub fn progress(&self) -> Option<u64> {
         let [begun, ended] = self
