@@ -4,7 +4,6 @@
 
 use crate::{
     location::{Location, View},
-    parts::badge,
     private::Private,
     scene::Scene,
     verdict::banner,
@@ -39,7 +38,7 @@ pub fn render(location: &Location, facts: &Facts, private: Option<&Private<'_>>)
         let why = "This build cannot read the leader's reply.";
         return render_failure(
             location,
-            (Health::Weakened, why, "Upgrade this machine."),
+            (None, why, "Upgrade this machine."),
             &facts.group(),
             now,
         );
@@ -61,38 +60,39 @@ pub fn render(location: &Location, facts: &Facts, private: Option<&Private<'_>>)
     };
     frame(
         location,
-        health(&condition.status, &condition.fleet).0,
+        health(&condition.status, &condition.fleet).0.word(),
         now,
         content,
     )
 }
 
-/// The document that replaces every view while there are no facts: a verdict, and the next step.
+/// The document that replaces every view while there are no facts: a verdict if one is known, and the next step.
 pub fn render_failure(
     location: &Location,
-    (health, sentence, next_step): (Health, &str, &str),
+    (health, sentence, next_step): (Option<Health>, &str, &str),
     group: &GroupStatus,
     now: Timestamp,
 ) -> String {
-    let content = html! { (banner(health, sentence, next_step)) (views::masters(group)) };
-    frame(location, health, now, content)
+    let verdict = health.map_or("unknown", Health::word);
+    let content = html! { (banner(verdict, sentence, next_step)) (views::masters(group)) };
+    frame(location, verdict, now, content)
 }
 
-fn frame(location: &Location, health: Health, now: Timestamp, content: Markup) -> String {
+fn frame(location: &Location, verdict: &str, now: Timestamp, content: Markup) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (location.view.names().1) " · dfs: " (health.word()) }
+                title { (location.view.names().1) " · dfs: " (verdict) }
                 link rel="icon" href="icon.svg";
                 link rel="stylesheet" href="page.css";
                 script type="module" src="page.js" {}
             }
             body {
                 header {
-                    p.brand { img src="icon.svg" alt="" width="22" height="22"; "dfs" span id="health" { (badge(health, health.word())) } }
+                    p.brand { img src="icon.svg" alt="" width="22" height="22"; "dfs" span id="health" { span class={ "badge " (verdict) } { (verdict) } } }
                     nav.views aria-label="Views" {
                         @for view in View::ALL {
                             a href=(Location::of(view).href()) aria-current=[(view == location.view).then_some("page")] { (view.names().1) }

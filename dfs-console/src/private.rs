@@ -46,4 +46,6 @@ pub struct Removed {
     pub is_partial: bool,
     /// The first present subdirectories.
     pub subdirectories: Vec<Name>,
+    /// Whether there may be further ones.
+    pub has_more_subdirectories: bool,
 }

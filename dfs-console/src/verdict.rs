@@ -2,7 +2,6 @@
 
 use crate::parts::{command, with_commands};
 use dfs_host::report::{
-    Health,
     advice::{self, INVITE},
     count,
 };
@@ -13,9 +12,9 @@ use maud::{Markup, html};
 const ALARMS_SHOWN: usize = 3;
 
 /// The verdict with the next step.
-pub(crate) fn banner(health: Health, sentence: &str, next_step: &str) -> Markup {
+pub(crate) fn banner(verdict: &str, sentence: &str, next_step: &str) -> Markup {
     html! {
-        div class={ "verdict " (health.word()) } {
+        div class={ "verdict " (verdict) } {
             h1 { (with_commands(sentence)) }
             p { (with_commands(next_step)) }
             (commands(next_step))
@@ -23,12 +22,14 @@ pub(crate) fn banner(health: Health, sentence: &str, next_step: &str) -> Markup 
     }
 }
 
-/// Repeats the first command of a remedy, with a button that copies it.
+/// Repeats the first command of a remedy, with a button that copies it. `dfs up` without its earlier
+/// arguments would start another cluster.
 fn commands(remedy: &str) -> Markup {
     let first = remedy
         .split('`')
         .skip(1)
         .step_by(2)
+        .filter(|one| *one != "dfs up")
         .find(|one| one.starts_with("sudo ") || one.starts_with("dfs "));
     html! { @if let Some(line) = first { p.action { (command(line)) } } }
 }

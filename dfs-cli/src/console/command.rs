@@ -22,7 +22,7 @@ pub(crate) async fn run(
     identity: Option<&Path>,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let mut pages = Pages::new(Admin::of(&args.master).await?, &args.master, identity);
+    let mut pages = Pages::new(Admin::of(&args.master).await?, identity);
     let secret = admission::secret(args.secret_file.as_deref())?;
     let endpoint = match listen(args.port.unwrap_or(PORT)).await {
         Err(_) if args.port.is_none() => listen(0).await?,

@@ -92,9 +92,7 @@ async fn run(place: Place, directory: InodeId, progress: watch::Sender<Progress>
     progress.send_modify(|(tree, expiry)| {
         *expiry = Some(began + began.elapsed() * REUSE_FACTOR);
         if let Err(failure) = outcome {
-            *tree = Err(format!(
-                "The count has failed: {failure}. Reload the page to repeat it."
-            ));
+            *tree = Err(format!("The count has failed: {failure}."));
         }
     });
 }

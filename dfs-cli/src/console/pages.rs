@@ -3,9 +3,8 @@
 use super::{counts::Counts, removed};
 use crate::{
     admin::{Admin, ask, if_offered, retry::Retry},
-    args,
     failure::Failure,
-    place::{self, Masters, Place},
+    place::{Masters, Place},
     text::{shell_word, user_name},
 };
 use dfs_console::{Location, Private, Removed, View, render, render_failure};
@@ -21,8 +20,13 @@ use tokio::time::{Instant, timeout};
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// The time for a whole document, which must precede the end of the browser's connection.
 const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(8);
+/// The time for which a failure also answers other requests.
+const FAILURE_REUSED: Duration = Duration::from_millis(200);
 /// A refresh reuses the removed names for this multiple of the time that their search took.
 const REUSE_FACTOR: u32 = 100;
+
+/// The verdict if one is known, its sentence, and the next step.
+type Failed = (Option<Health>, &'static str, String);
 
 /// The console's link and its remembered results.
 pub(super) struct Pages {
@@ -31,14 +35,17 @@ pub(super) struct Pages {
     admin: Option<Admin>,
     /// The start of each command to copy, with this console's identity.
     dfs: String,
-    has_named_masters: bool,
+    /// Whether the user has no key, so that a mount relays all requests.
+    is_relayed: bool,
+    /// The last failure with its time. The requests that have waited behind it share it.
+    failure: Option<(Failed, Instant)>,
     counts: Counts,
     /// The last list of removed names, with its directory and expiry.
     removed: Option<(InodeId, Removed, Instant)>,
 }
 
 impl Pages {
-    pub(super) fn new(admin: Admin, named: &args::Master, identity: Option<&Path>) -> Pages {
+    pub(super) fn new(admin: Admin, identity: Option<&Path>) -> Pages {
         let sudo = if std::env::var_os("SUDO_UID").is_some() {
             "sudo "
         } else {
@@ -48,9 +55,10 @@ impl Pages {
         let identity = identity.map(|folder| format!(" --identity {}", shell_word(folder)));
         Pages {
             masters: admin.masters.clone(),
+            is_relayed: admin.relayed.is_some(),
             admin: Some(admin),
             dfs: format!("{sudo}dfs{}", identity.unwrap_or_default()),
-            has_named_masters: place::chosen(named).is_some(),
+            failure: None,
             counts: Counts::default(),
             removed: None,
         }
@@ -58,6 +66,27 @@ impl Pages {
 
     /// The document of a view, or one that explains why there is none.
     pub(super) async fn document(&mut self, location: &Location) -> String {
+        let recent = self
+            .failure
+            .take()
+            .filter(|(_, at)| at.elapsed() < FAILURE_REUSED);
+        let failure = match recent {
+            Some(failure) => failure,
+            None => match self.fetch(location).await {
+                Ok(document) => return document,
+                Err(failed) => (failed, Instant::now()),
+            },
+        };
+        let ((health, sentence, why), _) = self.failure.insert(failure);
+        render_failure(
+            location,
+            (*health, sentence, why),
+            &GroupStatus::default(),
+            SystemClock.wall(),
+        )
+    }
+
+    async fn fetch(&mut self, location: &Location) -> Result<String, Failed> {
         let attempt = async |_| {
             let admin = match self.admin.take() {
                 Some(admin) => admin,
@@ -67,35 +96,23 @@ impl Pages {
             self.admin = Some(admin);
             Ok(document)
         };
-        let (health, sentence, why) =
-            match timeout(DOCUMENT_TIMEOUT, Retry::FAILOVERS.run(attempt)).await {
-                Ok(Ok(document)) => return document,
-                Ok(Err(failure)) if failure.cause().is_none() => (
-                    Health::Weakened,
-                    "The console cannot read the cluster.",
-                    failure.to_string(),
-                ),
-                Ok(Err(failure)) => (
-                    Health::Failing,
-                    "The console reaches no leading master.",
-                    failure.to_string(),
-                ),
-                Err(_) => (
-                    Health::Failing,
-                    "The leading master does not answer in time.",
-                    "Run `dfs status`.".to_owned(),
-                ),
-            };
-        render_failure(
-            location,
-            (health, sentence, &why),
-            &GroupStatus::default(),
-            SystemClock.wall(),
-        )
+        let failing = Some(Health::Failing);
+        Err(match timeout(DOCUMENT_TIMEOUT, Retry::FAILOVERS.run(attempt)).await {
+            Ok(Ok(document)) => return Ok(document),
+            _ if self.is_relayed => (
+                None,
+                "The console gets no answer through this machine's mount.",
+                "The mount may be down, cut off from the masters, or of an earlier build. `dfs mounts` shows its state.".to_owned(),
+            ),
+            Ok(Err(failure)) if failure.cause().is_none() => (None, "The console cannot read the cluster.", failure.to_string()),
+            Ok(Err(failure)) => (failing, "The console reaches no leading master.", failure.to_string()),
+            Err(_) => (failing, "The leading master does not answer in time.", "Run `dfs status`.".to_owned()),
+        })
     }
 
     async fn view(&mut self, admin: &Admin, location: &Location) -> Result<String, Failure> {
-        let why = "A master or this mount runs an earlier build. Upgrade all masters, then run `dfs reload`.";
+        let why =
+            "A master runs an earlier build, so upgrade all masters. Until then, use `dfs status`.";
         let facts = admin.facts(location.wanted(), TIMEOUT).await?;
         let mut facts = facts.ok_or_else(|| Failure::Declined(why.to_owned()))?;
         let place = Place {
@@ -173,15 +190,12 @@ impl Pages {
             mount.and_then(|mount| Some(mount.point.join(path.strip_prefix(mount.top()).ok()?)));
         match mounted {
             Some(path) => format!("dfs undo {}", shell_word(path)),
-            None if self.has_named_masters || place::is_local(path) => {
-                format!(
-                    "{} undo --master {} {}",
-                    self.dfs,
-                    shell_word(self.masters.listed()),
-                    shell_word(path)
-                )
-            }
-            None => format!("{} undo {}", self.dfs, shell_word(path)),
+            None => format!(
+                "{} undo --master {} {}",
+                self.dfs,
+                shell_word(self.masters.listed()),
+                shell_word(path)
+            ),
         }
     }
 }

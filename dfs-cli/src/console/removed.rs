@@ -47,6 +47,8 @@ pub(super) async fn search(
         subdirectories: below.map(|entry| entry.name).collect(),
         ..Removed::default()
     };
+    found.has_more_subdirectories =
+        !listing.complete || found.subdirectories.len() > SUBDIRECTORIES_MAX;
     found.subdirectories.sort();
     found.subdirectories.truncate(SUBDIRECTORIES_MAX);
     let mut after = None;

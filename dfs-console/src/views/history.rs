@@ -59,6 +59,7 @@ fn removed(scene: &Scene<'_>, private: &Private<'_>, found: &Removed) -> Markup 
     html! {
         ul.folders aria-label="Subdirectories" {
             @for name in &found.subdirectories { li { a href=(scene.location.below(name.as_bytes()).href()) { (text(name.as_bytes())) "/" } } }
+            @if found.has_more_subdirectories { li.note { "and more: type a path above" } }
         }
         @if entries.is_empty() && !found.is_partial { (remark("No snapshot has a file that was removed from this directory.")) }
         @else { (long_table(&["Name", "Removed", "By", "*To bring it back"], ROWS_SHOWN, rows)) }
@@ -119,8 +120,9 @@ fn snapshots(scene: &Scene<'_>) -> Markup {
     let Some(all) = &scene.facts.snapshots else {
         return scene.withheld("the snapshots");
     };
+    let private = (scene.private).filter(|private| matches!(private.removed, Some(Ok(_))));
     // The root has no parent that could take a copy.
-    let copy = |at: &[u8]| match scene.private.zip(scene.location.names.last()) {
+    let copy = |at: &[u8]| match private.zip(scene.location.names.last()) {
         Some((private, name)) => {
             let (at, copy) = (
                 shell_word(OsStr::from_bytes(at)),
@@ -133,16 +135,18 @@ fn snapshots(scene: &Scene<'_>) -> Markup {
         }
         None => html! { code { ".snapshot/" (text(at)) } },
     };
-    let way = if scene.location.names.is_empty() || scene.private.is_none() {
+    let way = if scene.location.names.is_empty() || private.is_none() {
         "*Where to find it in a mount"
     } else {
         "*To get a copy of this directory"
     };
     let named = scene.condition.named.all.iter().rev().map(|one| {
+        // People choose these names, so a page without a login omits them.
+        let name = scene.private.map_or(&b"NAME"[..], |_| one.name.as_bytes());
         vec![
-            html! { (text(one.name.as_bytes())) small { "holds " (show_bytes(one.bytes)) } },
+            html! { (text(name)) small { "holds " (show_bytes(one.bytes)) } },
             scene.ago(one.named),
-            copy(one.name.as_bytes()),
+            copy(name),
         ]
     });
     let timed = all.times.iter().rev().take(ROWS_MAX).map(|at| {

@@ -179,7 +179,7 @@ fn one(scene: &Scene<'_>, machine: &MachineStatus) -> Markup {
     html! {
         (list(scene, &[machine]))
         dl.card.pairs.about {
-            dt { "Addresses" } dd { (text(addresses)) }
+            dt { "Addresses" } dd { @if addresses.is_empty() { "only local sockets" } @else { (text(addresses)) } }
             dt { "Build" } dd { (text(builds)) }
             @for minion in minions(scene, machine) {
                 dt { "Minion " (minion.minion) }

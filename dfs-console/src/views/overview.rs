@@ -27,7 +27,7 @@ pub(crate) fn overview(scene: &Scene<'_>) -> Markup {
         scene.points(Series::CLUSTER, Period::Hour),
     );
     html! {
-        (banner(health, &sentence, &next_step(status, fleet)))
+        (banner(health.word(), &sentence, &next_step(status, fleet)))
         div.figures {
             (card("space", View::Space, "Space", space(scene)))
             (card("protection", View::History, "Last successes", protection(scene)))
@@ -109,7 +109,7 @@ fn copies(status: &Status) -> Markup {
         } @else {
             p { "No copy is missing." }
         }
-        p { (thousands(status.space.inodes_used)) " files and directories" }
+        p { "Files and directories: " (thousands(status.space.inodes_used)) }
     }
 }
 

@@ -110,7 +110,7 @@ fn directory(scene: &Scene<'_>, private: &Private<'_>, tree: &Tree) -> Markup {
             @if !tree.has_directories { " so far " (badge(Health::Weakened, "counting")) }
             @else { ", counted " (scene.ago(tree.began)) ". " a href=(again.href()) { "Count again" } }
             " · " a href=(Location::at(View::History, &scene.location.path()).href()) { "Removed files" }
-            @if tree.unreadable > 0 { " " (badge(Health::Weakened, &format!("without {} that you may not read", count(tree.unreadable, "tree")))) }
+            @if tree.unreadable > 0 { " · " (badge(Health::Weakened, &format!("counted without {} that you may not read", count(tree.unreadable, "tree")))) }
         }
         (treemap(scene, &entries))
         div.halves {

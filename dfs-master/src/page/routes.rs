@@ -93,7 +93,7 @@ fn document(member: &Member, leader: Option<Arc<Leader>>, location: &Location) -
             ),
         ),
     };
-    render_failure(location, (health, &sentence, &next_step), &group, now)
+    render_failure(location, (Some(health), &sentence, &next_step), &group, now)
 }
 
 #[cfg(test)]

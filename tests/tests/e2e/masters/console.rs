@@ -49,7 +49,7 @@ const QUESTIONS: [(&str, &[&str]); 8] = [
     (
         "history?path=/home/ann",
         &[
-            "thesis[^$]*nobody\\s*\\(\\s*rm\\s*\\)\\s+dfs undo [^$]*/home/ann/thesis",
+            "thesis[^$]*nobody\\s*\\(\\s*rm\\s*\\)\\s+dfs undo --master [^$]*/home/ann/thesis",
             "before-upgrade",
         ],
     ),
@@ -195,7 +195,14 @@ mod waiting_as_root {
         let public = VIEWS
             .map(|view| text(&c, &format!("http://127.0.0.1:7480/{view}?path=/home")))
             .concat();
-        for name in ["/ann", "nobody", "scratch", "videos", "thesis"] {
+        for name in [
+            "/ann",
+            "nobody",
+            "scratch",
+            "videos",
+            "thesis",
+            "before-upgrade",
+        ] {
             assert!(!public.contains(name), "{name} in {public}");
         }
 
@@ -244,6 +251,10 @@ mod waiting_as_root {
             ));
         }
         a.ok(&format!("cd mnt/dfs; seq 99999 | cmp - home/ann/thesis; test -s {HOSTILE}/{HOSTILE}; cmp videos{{,.restored}}/holiday/film"));
+
+        // The loss of the relay says nothing about the cluster.
+        kill(&a, "mount");
+        until_shown(&a, &own, &["dfs: unknown", "through this machine.s mount"]);
     }
 }
 
