@@ -96,16 +96,24 @@ class File(io.BufferedIOBase):
         return position
 
     def read(self, size: int | None = -1, /) -> bytes:
+        # The range is reserved before any wait, because the threads of DuckDB each seek and then read one file.
+        start, data = self._position, b""
+        end = self._position = start if size is None or size < 0 else start + size
+        try:
+            data = self._read_at(size, start)
+        finally:
+            if self._position == end:
+                self._position = start + len(data)
+        return data
+
+    def _read_at(self, size: int | None, offset: int) -> bytes:
         handle = self._open()
         if not self._reads:
             raise io.UnsupportedOperation("the file is not open for reading")
-        with self._lock:
-            if size is None or not 0 <= size <= _LINE:
-                rest = max(handle.size() - self._position, 0)
-                size = rest if size is None or size < 0 else min(size, rest)
-            data = handle.read(size, self._position)
-            self._position += len(data)
-        return data
+        if size is None or not 0 <= size <= _LINE:
+            rest = max(handle.size() - offset, 0)
+            size = rest if size is None or size < 0 else min(size, rest)
+        return handle.read(size, offset)
 
     def read1(self, size: int = -1, /) -> bytes:
         return self.read(_PART if size < 0 else size)
@@ -161,7 +169,7 @@ class File(io.BufferedIOBase):
         Libraries also close a file when they fail halfway. A draft is therefore discarded if an exception
         has been raised since its open and is still being handled. That exception is then raised again.
         """
-        if self._is_draft and not self.closed and _is_finalizer():
+        if not self.closed and self._is_draft and _is_finalizer():
             self.abandon()
         if self._handle is None or self.mode == "rb" or self._handle.is_inherited():
             self._handle = None
