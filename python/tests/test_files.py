@@ -204,8 +204,7 @@ for call, path in [(fs.cat, 'closed/a'), (fs.ls, 'closed'), (fs.cat, 'secret'), 
         pass
 os.umask(0o027)
 fs.pipe('{top}/tmp/own', fs.cat('{top}/shown'))"""
-    masters = shell("sed -n 's/^master = \"\\(.*\\)\"/\\1/p' etc/dfs/mount.toml").strip()
-    user = python(code, DFS_IDENTITY=f"{os.environ['DFS_ROOT']}/key", DFS_MASTER=masters)
+    user = python(code, DFS_IDENTITY=f"{os.environ['DFS_ROOT']}/key", DFS_MASTER="127.0.0.1")
     assert user.communicate() == ("", "")
     assert shell(f"stat -c '%u %a' mnt/dfs{top}/tmp/own") == "65534 640\n"
 
