@@ -5,7 +5,7 @@
   sudo bench/distant dfs3 lan target/python/env/bin/python bench/library.py
 
 Each run has a new process and a fresh mount. Its time includes the library's connection, but not the mount's start.
-The table has the medians of passes in turns, and the largest memory of a process with the library.
+The table has the medians of passes in turns, and the peak memory of the job's process, without the mount's.
 """
 
 import argparse
@@ -108,11 +108,12 @@ def main() -> None:
         measure(*arguments.measure)
         return
     prepare(ROOT / "mount")
-    print(f"{'job':12} {'library, s':>11} {'mount, s':>9} {'MiB':>5}")
+    print(f"{'job':12} {'library, s':>11} {'mount, s':>9} {'library, MiB':>13} {'mount, MiB':>11}")
     for job in arguments.only:
         library, mount = zip(*[(run(job, "library"), run(job, "mount")) for _ in range(arguments.passes)], strict=True)
         seconds = [statistics.median(one[0] for one in runs) for runs in (library, mount)]
-        print(f"{job:12} {seconds[0]:11.2f} {seconds[1]:9.2f} {max(one[1] for one in library):5.0f}", flush=True)
+        peaks = [max(one[1] for one in runs) for runs in (library, mount)]
+        print(f"{job:12} {seconds[0]:11.2f} {seconds[1]:9.2f} {peaks[0]:13.0f} {peaks[1]:11.0f}", flush=True)
 
 
 if __name__ == "__main__":
