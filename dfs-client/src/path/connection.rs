@@ -46,7 +46,7 @@ pub struct Options {
     pub identity: Option<PathBuf>,
     /// How long a call waits for a cluster that does not answer.
     pub timeout: Duration,
-    /// The size of the read cache.
+    /// The size of the read cache. A smaller one than the default evicts the read-ahead of a large file.
     pub cache_bytes: u64,
     /// Lets a binding wait until no thread holds a lock of the library, before it forks. Each thread calls
     /// this with `false` before it sleeps, and with `true` afterwards.
@@ -60,7 +60,7 @@ impl Default for Options {
             master: None,
             identity: None,
             timeout: Settings::default().operation_timeout,
-            cache_bytes: 64 << 20,
+            cache_bytes: 128 << 20,
             on_wake: |_| {},
         }
     }
