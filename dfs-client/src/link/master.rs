@@ -295,7 +295,11 @@ impl Master {
         let unsynced = self.lost.begin(session.id, self.clock.monotonic());
         self.seen_index.store(unsynced, Ordering::Release);
         self.renew_lease(&session, sent);
-        Box::pin(self.open_outbox(&session)).await;
+        tokio::select! {
+            biased;
+            () = Box::pin(self.open_outbox(&session)) => {}
+            () = Box::pin(self.introduce(&session)) => {}
+        }
         *self.grant.lock() = Some(grant);
         *self.session.write() = Some(session.clone());
         Ok(session)

@@ -22,6 +22,7 @@ mod margin;
 mod masters;
 mod names;
 mod network;
+mod newcomers;
 mod progress;
 mod run;
 mod scenarios;

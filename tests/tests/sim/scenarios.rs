@@ -61,6 +61,7 @@ scenarios! {
     the_margin_counts_one_of_two_unlinked_masters:
         |run| margin::check(run, Flaw::Unlinked, leader(run)),
     a_client_of_a_deposed_leader_reads_nothing_stale: crate::deposed::stay_with_leader,
+    a_client_connects_while_the_leader_dies: crate::newcomers::connect_during_failover,
     masters_on_slow_disks_elect_a_leader_that_stays: slow_elections,
     a_stale_minority_catches_up_each_time: stale_minority,
     a_stale_majority_follows_the_intact_master: beside_intact_master,

@@ -1,6 +1,6 @@
 //! The long poll that renews the session and its lease, and delivers events.
 
-use super::{Lane, Master};
+use super::{BACKOFF, Lane, Master};
 
 use crate::{error::Error, link::session::Session};
 use dfs_proto::{
@@ -71,6 +71,16 @@ impl Master {
                 self.pool.drop_link(&target.addresses);
                 Err(self.timed_out("events", wait, &error.to_string()))
             }
+        }
+    }
+
+    /// Polls for a session that is still being opened, and acknowledges nothing. If the leader has changed
+    /// since the grant, the new one serves the session only after a poll. Never returns.
+    pub(super) async fn introduce(&self, session: &Session) {
+        loop {
+            tokio::time::sleep(BACKOFF.1).await;
+            // The request that waits meets the same errors.
+            let _ = self.events(session, 0).await;
         }
     }
 
