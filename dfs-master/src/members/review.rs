@@ -312,22 +312,22 @@ pub async fn hand_over(leadership: &Leadership, successor: u32) -> Result<(), Fs
     if !host.group.membership().voters.contains(&successor) {
         return refuse("only a voter can lead; `dfs master list` shows the roles");
     }
-    // The last state of a master that has just caught up is outdated.
+    // A master that has just joined may not have answered yet, and the last state of one that has just
+    // caught up is outdated.
     let until = Instant::now() + ANSWERS_FOR;
     loop {
         let states = host.group.peers.answering(Clone::clone);
-        let Some(state) = states.iter().find(|state| state.member == successor) else {
-            return refuse("that master does not answer");
+        let why = match states.iter().find(|state| state.member == successor) {
+            Some(state) => match behind(host, &term.replication(), state) {
+                Some(why) => format!("that master {why}; try again once it has caught up"),
+                None => break,
+            },
+            None => "that master does not answer".to_owned(),
         };
-        match behind(host, &term.replication(), state) {
-            None => break,
-            Some(why) if Instant::now() > until => {
-                return refuse(&format!(
-                    "that master {why}; try again once it has caught up"
-                ));
-            }
-            Some(_) => sleep(INTERVAL).await,
+        if Instant::now() > until {
+            return refuse(&why);
         }
+        sleep(INTERVAL).await;
     }
     term.resign(successor);
     Ok(())

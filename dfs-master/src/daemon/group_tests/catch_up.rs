@@ -51,6 +51,15 @@ async fn m19_a_voter_that_is_behind_neither_counts_nor_takes_over() {
     members::hand_over(&leader, slow).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_handover_waits_for_the_first_answer_of_its_successor() {
+    let (masters, leader) = group("unheard").await;
+    let successor = &masters[2];
+    leader.host.group.peers.miss(&successor.address);
+    let handed = members::hand_over(&leader, successor.services().member.id()).await;
+    assert_eq!(handed, Ok(()));
+}
+
 /// Restarts the third master, which then needs an image and has no room for it.
 async fn await_an_image(masters: &mut [Master], leader: &Arc<Leader>) {
     let log = &leader.host.group;

@@ -148,7 +148,7 @@ mod as_root {
     fn an_idle_mount_keeps_its_lock_through_300_elections() {
         in_a_group(
             r#"exec 3< dfs/numbers; flock 3; mkdir second; dfs mount second --master "unix:$DATA/master/socket"
-            for round in $(seq 100); do for one in master{-2,-3,}; do dfs master lead $one; done; done 2> /dev/null
+            set +x; for round in $(seq 100); do for one in master{-2,-3,}; do dfs master lead $one; done; done; set -x
             cmp <(seq 100000) - <&3; if flock -n second/numbers true; then false; fi"#,
         );
     }
