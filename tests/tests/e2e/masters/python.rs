@@ -10,7 +10,7 @@ use std::{fs, time::Duration};
 
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/tests");
 
-/// The time after which the loader counts as hung, if no child has ended.
+/// The time after which a program counts as hung, if none of its tests or children has ended.
 const STALL: Duration = Duration::from_secs(120);
 
 /// Runs the environment's Python in a namespace without /dev/fuse.
@@ -27,23 +27,30 @@ fn pytest(selection: &str) {
     let run = python(&format!(
         "-m pytest -q -p no:cacheprovider --basetemp tmp {selection}"
     ));
-    a.ok(&format!("MASTER_PIDS=$(cat ../*/run/dfs/master.pid) {run}"));
+    let mut tests = a.start(&format!(
+        "MASTER_PIDS=$(cat ../*/run/dfs/master.pid) {run} &> said"
+    ));
+    while_it_grows(&a, "said", |_| !tests.runs());
+    assert!(tests.end(STALL).status.success(), "{}", a.ok("cat said"));
+}
+
+/// Waits until `is_done` accepts the length of a file that grows with each step of a program.
+fn while_it_grows(machine: &Machine, file: &str, mut is_done: impl FnMut(u64) -> bool) {
+    let length = || fs::metadata(machine.root().join(file)).map_or(0, |file| file.len());
+    loop {
+        let before = length();
+        if is_done(before) {
+            return;
+        }
+        let step = || (length() > before || is_done(before)).then_some(());
+        if wait::poll(STALL, step).is_none() {
+            panic!("{file} stays at {before} bytes: {}", machine.ok("cat said"));
+        }
+    }
 }
 
 fn until_forks(machine: &Machine, count: u64) {
-    let ended = || fs::metadata(machine.root().join("forks")).map_or(0, |file| file.len());
-    loop {
-        let before = ended();
-        if before >= count {
-            return;
-        }
-        if wait::poll(STALL, || (ended() > before).then_some(())).is_none() {
-            panic!(
-                "the loader stays at {before} forks: {}",
-                machine.ok("cat said")
-            );
-        }
-    }
+    while_it_grows(machine, "forks", |ended| ended >= count);
 }
 
 mod as_root {
