@@ -1,6 +1,7 @@
 """The tests need a cluster, which tests/tests/e2e/masters/python.rs starts. They run as root on its first machine."""
 
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -8,6 +9,9 @@ import tempfile
 import pytest
 
 import dfs
+
+# A shell starts its background jobs with Ctrl-C ignored, and the interpreters of the tests would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.fixture
