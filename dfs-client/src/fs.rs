@@ -15,6 +15,7 @@ mod past;
 mod reset;
 mod stalled;
 pub(crate) mod succession;
+mod volumes;
 
 use crate::tasks::save::Saver;
 use crate::{

@@ -10,6 +10,7 @@ pub(crate) mod resume;
 mod revalidate;
 pub(crate) mod save;
 mod send;
+mod volumes;
 mod window;
 
 use self::resume::next_session;
@@ -120,6 +121,7 @@ pub(crate) fn start(
     spawn(access(core.clone()).boxed());
     spawn(report(core.clone(), bad).boxed());
     spawn(return_space(core.clone()).boxed());
+    spawn(volumes::guard(core.clone(), table.clone()).boxed());
 }
 
 /// Long-polls the master for events, and opens a new session when the current one ends.

@@ -54,6 +54,7 @@ pub fn render(location: &Location, facts: &Facts, private: Option<&Private<'_>>)
         View::Overview => views::overview(&scene),
         View::Machines => views::machines(&scene),
         View::Space => views::space(&scene),
+        View::Volumes => views::volumes(&scene),
         View::Activity => views::activity(&scene),
         View::History => views::history(&scene),
         View::Events => views::events(&scene),

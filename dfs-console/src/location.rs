@@ -23,6 +23,8 @@ pub enum View {
     Machines,
     /// The directories, owners and quotas.
     Space,
+    /// The volumes of containers, with their owners.
+    Volumes,
     /// The busy users, mounts and directories, and the waits for locks.
     Activity,
     /// The removed files, snapshots and backups.
@@ -32,10 +34,11 @@ pub enum View {
 }
 
 impl View {
-    pub(crate) const ALL: [View; 6] = [
+    pub(crate) const ALL: [View; 7] = [
         View::Overview,
         View::Machines,
         View::Space,
+        View::Volumes,
         View::Activity,
         View::History,
         View::Events,
@@ -47,6 +50,7 @@ impl View {
             View::Overview => ("", "Overview"),
             View::Machines => ("machines", "Machines"),
             View::Space => ("space", "Space"),
+            View::Volumes => ("volumes", "Volumes"),
             View::Activity => ("activity", "Activity"),
             View::History => ("history", "History"),
             View::Events => ("events", "Events"),
@@ -173,6 +177,7 @@ impl Location {
                 Some(self.period),
             ),
             (View::Space, _) => (&[Fact::Quotas, Fact::Charts], cluster, None),
+            (View::Volumes, _) => (&[Fact::Volumes], cluster, None),
             (View::Activity, _) => (
                 &[Fact::Activity, Fact::Users, Fact::LockWaits, Fact::Charts],
                 cluster,

@@ -27,9 +27,9 @@ pub(crate) fn of(error: &Error) -> Errno {
 }
 
 /// Whether the error is a failure of the cluster or client, rather than a normal system call
-/// result.
+/// result. The driver reports a lost volume once.
 pub(crate) fn is_alarming(error: &Error) -> bool {
-    of(error).code() == libc::EIO
+    of(error).code() == libc::EIO && !matches!(error, Error::Refused(FsError::Fenced(_)))
 }
 
 fn of_refusal(refusal: &FsError) -> Errno {
@@ -60,6 +60,8 @@ fn of_refusal(refusal: &FsError) -> Errno {
         FsError::SessionEnded(_)
         | FsError::Lapsed
         | FsError::NotInSnapshot(_)
+        | FsError::Fenced(_)
+        | FsError::Forfeited(_)
         | FsError::AnswerDropped(_)
         | FsError::TooManyOutstanding
         | FsError::ContentMoved { .. }

@@ -33,3 +33,4 @@ pub mod snapshots;
 pub mod space;
 pub mod standby;
 pub mod trust;
+mod volumes;

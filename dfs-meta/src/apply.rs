@@ -32,7 +32,7 @@ use crate::{
         txn::{Draft, Drafted, Rows, Tables, Txn},
     },
 };
-use crate::{cold, machines};
+use crate::{cold, machines, volumes};
 use crate::{late, operate::lapse};
 use dfs_proto::log::Chapter;
 use dfs_proto::{
@@ -349,6 +349,9 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             step,
         } => compaction(txn, now, (*session, *block), step),
         Act::Backup(change) => done(retained::apply(txn, now, change)),
+        Act::Volume(volume, change) => {
+            volumes::change::apply(txn, now, *volume, change).map(|()| Outcome::Done)
+        }
         Act::Marks(change) => marks(txn, now, change),
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
         Act::Machines(change) => machines::apply(txn, now, change).map(|()| Outcome::Done),

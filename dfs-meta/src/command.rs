@@ -19,6 +19,7 @@ pub use crate::{
     quota::defaults::QuotaRuleChange,
     tables::level::Level,
     tables::rows::{PositionRow as Position, UseId, Wants},
+    volumes::change::{Claim, VolumeChange},
 };
 use dfs_proto::{
     block::Copies,
@@ -277,6 +278,8 @@ pub enum Act {
     Silent(SessionId, u32),
     /// Changes the blocks that backups retain. Needs format level 14. Returns `Done`.
     Backup(BackupChange),
+    /// Changes the volume of a directory. Needs format level 15. Returns `Done`.
+    Volume(InodeId, VolumeChange),
 }
 
 /// A step on the way of late changes.
@@ -429,6 +432,7 @@ impl Command {
             | Act::Machines(_)
             | Act::Cold(_)
             | Act::Backup(_)
+            | Act::Volume(..)
             | Act::Late(..)
             | Act::Fix(_) => true,
             Act::Change { change, .. } => {

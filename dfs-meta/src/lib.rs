@@ -28,3 +28,4 @@ pub mod tables;
 #[cfg(test)]
 mod tests;
 pub mod usage;
+pub mod volumes;

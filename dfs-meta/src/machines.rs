@@ -92,15 +92,27 @@ fn record(txn: &mut Txn<'_>, at: Timestamp, news: News) -> Result<(), FsError> {
             .or(earlier.map(|(fact, _)| fact.end));
         row.facts.extend(fact.map(|fact| (key, (fact, at))));
         if let Some(text) = text.filter(|text| !text.is_empty()) {
-            row.last += 1;
-            txn.put(row.last, &EventRow { at, kind, text });
-            if row.last > EVENTS_MAX {
-                txn.delete::<EventRow>(row.last - EVENTS_MAX);
-            }
+            push(txn, &mut row, EventRow { at, kind, text });
         }
     }
     txn.put((), &row);
     Ok(())
+}
+
+/// Adds an event that begins or ends no fact.
+pub fn log(txn: &mut Txn<'_>, at: Timestamp, kind: String, text: String) -> Result<(), FsError> {
+    let mut row: FactsRow = txn.row(())?.unwrap_or_default();
+    push(txn, &mut row, EventRow { at, kind, text });
+    txn.put((), &row);
+    Ok(())
+}
+
+fn push(txn: &mut Txn<'_>, facts: &mut FactsRow, event: EventRow) {
+    facts.last += 1;
+    txn.put(facts.last, &event);
+    if facts.last > EVENTS_MAX {
+        txn.delete::<EventRow>(facts.last - EVENTS_MAX);
+    }
 }
 
 /// At most `limit` events before number `before`, newest first.

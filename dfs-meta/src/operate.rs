@@ -16,6 +16,7 @@ use crate::{
         rows::InodeRow,
         txn::{Rows, Txn},
     },
+    volumes::fence,
 };
 use dfs_proto::{
     attr::{AclKind, FileKind},
@@ -34,6 +35,7 @@ pub fn operate(
     change: &Change,
     grant: &Grant,
 ) -> Result<Changed, FsError> {
+    fence::admit(txn, session, change)?;
     match change {
         Change::Make { .. }
         | Change::MakeUnnamed { .. }
@@ -100,9 +102,11 @@ pub fn operate_in_part(
 ) -> Result<bool, FsError> {
     match change {
         Change::SetAttr { inode, set } => set.size.map_or(Ok(false), |size| {
+            fence::admit(txn, session, change)?;
             truncate::approach(txn, now, *inode, size, set.kill_privileges)
         }),
         Change::Commit { files, synced, .. } => {
+            fence::admit(txn, session, change)?;
             commit::approach(txn, now, session, files, synced, growth(grant))
         }
         Change::Close { inodes } => locks::release_step(txn, session, inodes),

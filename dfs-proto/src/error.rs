@@ -169,6 +169,12 @@ pub enum FsError {
     /// A snapshot has lost the content that a reader asks for.
     #[error("not in the snapshot: {0}")]
     NotInSnapshot(String),
+    /// The inode is in this volume, which another mount has taken from the caller.
+    #[error("another machine has taken over the volume with inode {0}")]
+    Fenced(InodeId),
+    /// The late changes with these numbers are in a lost volume. The client must drop them, and send the rest.
+    #[error("late changes are in a volume that another machine has taken over")]
+    Forfeited(Vec<u64>),
 }
 
 /// An error returned by a minion.

@@ -28,4 +28,5 @@ pub mod session;
 pub mod time;
 pub mod timing;
 pub mod view;
+pub mod volume;
 pub mod wire;

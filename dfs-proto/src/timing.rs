@@ -92,6 +92,11 @@ impl Timing {
         self.session * 2
     }
 
+    /// The silence after which a volume's owner loses it to a claim. The fence does not depend on this time.
+    pub fn takeover(self) -> Duration {
+        self.lease * 5 / 4
+    }
+
     /// How long an unreferenced block stays readable.
     pub fn garbage_grace(self) -> Duration {
         self.lease * 5 / 4
@@ -120,6 +125,8 @@ mod tests {
             assert!(timing.commit() < timing.commit_awaited(), "{timing:?}");
             // An answer may have to wait for the previous recall.
             assert!(2 * timing.commit() < timing.recall_awaited(), "{timing:?}");
+            // A silent owner has stopped using its caches when it loses a volume.
+            assert!(timing.lease_expiry() <= timing.takeover(), "{timing:?}");
             // A cached layout expires before its blocks do.
             assert!(
                 timing.lease_expiry() <= timing.garbage_grace(),

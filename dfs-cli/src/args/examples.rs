@@ -219,6 +219,26 @@ pub(crate) const EXAMPLES: &[Example] = &[
     ),
     ("sudo dfs volumes disable", "Stop offering that driver."),
     (
+        "sudo dfs volumes list",
+        "Show which machine has each volume.",
+    ),
+    (
+        "sudo dfs volumes take shop_db",
+        "Move a volume to this machine.",
+    ),
+    (
+        "sudo dfs volumes set uploads shared=true",
+        "Let all machines write to a volume.",
+    ),
+    (
+        "sudo dfs volumes restore shop_db --at 13:20",
+        "Roll a stopped volume back.",
+    ),
+    (
+        "sudo dfs volumes import shop_db -o size=20GiB",
+        "Copy a stopped local volume into dfs.",
+    ),
+    (
         "sudo dfs init --copies 2",
         "Begin a cluster of two servers and a witness.",
     ),

@@ -51,7 +51,7 @@ pub(crate) use trust::{
     Machine, Revoke, Rights,
 };
 pub(crate) use up::{Down, Up};
-pub(crate) use volumes::{Volumes, VolumesEnable};
+pub(crate) use volumes::{Volumes, VolumesEnable, VolumesImport, VolumesRestore};
 
 #[cfg(test)]
 pub(crate) use examples::EXAMPLES;

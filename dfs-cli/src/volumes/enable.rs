@@ -1,10 +1,10 @@
 //! `dfs volumes enable` and `disable`: prepare the directory, and register the plugin with both engines.
 
 use super::{
-    protocol::SOCKET,
-    revive::hidden_volumes,
-    settings::{directory, settings},
-    store::{Store, is_admin},
+    hidden,
+    programs::is_admin,
+    settings::{SOCKET, directory, settings},
+    store::Store,
 };
 use crate::{
     args,
@@ -15,7 +15,10 @@ use crate::{
     text::{print, printable},
 };
 use dfs_host::{paths, report::shell_word};
-use nix::unistd::{geteuid, syncfs};
+use nix::{
+    sys::stat::{Mode, umask},
+    unistd::{geteuid, syncfs},
+};
 use std::{
     fs::{self, DirBuilder},
     io::{self, ErrorKind, Write},
@@ -62,11 +65,8 @@ pub(super) async fn enable(args: &args::VolumesEnable, out: &mut dyn Write) -> R
     let named = args.directory.clone().map_or_else(directory, Ok)?;
     let shown = printable(named.as_os_str().as_bytes());
     let directory = std::path::absolute(named).and_then(|path| resolved(&path));
-    let store = Store {
-        directory: directory.map_err(machine(format!("reach {shown}")))?,
-        machine: own_name(),
-    };
-    if !store.top().is_ok_and(|top| top.parent().is_some()) {
+    let store = Store::at(directory.map_err(machine(format!("reach {shown}")))?);
+    if !store.top().is_ok_and(|(_, top)| top.parent().is_some()) {
         return Err(Failure::Declined(format!(
             "{shown} is not below a dfs mount: join this machine with `dfs join`, or name another directory"
         )));
@@ -74,7 +74,7 @@ pub(super) async fn enable(args: &args::VolumesEnable, out: &mut dyn Write) -> R
     if !prepare(&store).map_err(machine(format!("write to {shown}")))? {
         return Err(Failure::Declined(format!(
             "root cannot own files in {shown}; on a master's machine, run: sudo dfs identity set {} --squash-root=no",
-            shell_word(&store.machine)
+            shell_word(own_name())
         )));
     }
     settings.set("directory", store.directory.display().to_string());
@@ -94,9 +94,7 @@ pub(super) async fn enable(args: &args::VolumesEnable, out: &mut dyn Write) -> R
     // The files and the units' links must outlast a power cut.
     let synced = fs::File::open(paths::settings()).and_then(|folder| Ok(syncfs(folder)?));
     synced.map_err(machine("sync the settings"))?;
-    for hidden in hidden_volumes(&store.names().unwrap_or_default()) {
-        eprintln!("dfs: {hidden}");
-    }
+    hidden::warn(store.volumes().unwrap_or_default().into_keys());
     print(
         out,
         format!("Docker and Podman have the volume driver dfs. Its volumes are in {shown}."),
@@ -111,6 +109,8 @@ pub(super) async fn enable(args: &args::VolumesEnable, out: &mut dyn Write) -> R
 }
 
 fn register_with_podman() -> io::Result<()> {
+    // Each user's Podman fails unless it can read the file.
+    umask(Mode::from_bits_truncate(0o022));
     let file = paths::rooted(PODMAN_SETTINGS);
     fs::create_dir_all(file.parent().expect("the file is in a folder"))?;
     // Podman's default of 5 s is shorter than the lease of a dead machine.

@@ -1,7 +1,7 @@
 //! The refusals of the volume plugin. The engine shows their text to its user.
 
-use dfs_host::report::shell_word;
-use std::{io, path::PathBuf};
+use crate::failure::Failure;
+use std::io;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -21,13 +21,24 @@ pub(super) enum Error {
         value: String,
         form: String,
     },
-    #[error("there is no option {0:?}: dfs volumes take size, copies, uid, gid and mode")]
+    #[error("there is no option {0:?}: dfs volumes take size, copies, shared, uid, gid and mode")]
     Key(String),
     #[error(
-        "a container on {machine} uses this volume: stop it first. If it has none or is gone, delete {}",
-        shell_word(.mark)
+        "a container on {machine} uses this volume: stop and remove it first. If it has none or is gone, delete {marks}"
     )]
-    InUse { machine: String, mark: PathBuf },
+    InUse { machine: String, marks: String },
+    #[error("{why}. Stop its container there, or move it here with `sudo dfs volumes take {name}`")]
+    Owned { why: String, name: String },
+    #[error("{0}; dfs stops those that name the driver")]
+    Lost(String),
+    #[error(
+        "the removal of this volume was interrupted: remove it again, or run `dfs undo` on it and delete {0}"
+    )]
+    HalfRemoved(String),
+    #[error("this needs the present release: upgrade all masters and this machine's mount first")]
+    Outdated,
+    #[error("a volume named {0} exists in dfs: choose another name with --as")]
+    Exists(String),
     #[error(
         "size and copies need an administrator: create the volume on a master's machine, or run `sudo dfs invite admin` there and paste its line here"
     )]
@@ -38,4 +49,13 @@ pub(super) enum Error {
     Program(String),
     #[error("dfs does not understand this request: {0}")]
     Request(String),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure::Declined(match error {
+            Error::Unavailable(why) => format!("cannot reach the volumes: {why}; see `dfs status`"),
+            other => other.to_string(),
+        })
+    }
 }

@@ -1,20 +1,31 @@
-//! `dfs volumes`: the volume plugin of Docker and Podman, and the revival of their containers.
+//! `dfs volumes`: the volume plugin of Docker and Podman, its commands, and the revival of containers.
 //!
 //! docs/internals/volumes.md explains the design and its invariants.
 
 mod enable;
+mod engine;
 mod error;
+mod hidden;
+mod import;
+mod list;
+mod marks;
 mod options;
+mod ownership;
 mod plugin;
+mod programs;
 mod protocol;
+mod restore;
 mod revive;
 mod settings;
 mod store;
+mod tend;
 mod uses;
 
-use crate::{args::Volumes, failure::Failure};
+use crate::{args::Volumes, failure::Failure, text::print};
 use dfs_host::logs::{self, LogFormat};
+use options::Options;
 use std::io::Write;
+use store::Store;
 
 /// Runs `dfs volumes`.
 pub(crate) async fn run(args: &Volumes, out: &mut dyn Write) -> Result<(), Failure> {
@@ -22,7 +33,15 @@ pub(crate) async fn run(args: &Volumes, out: &mut dyn Write) -> Result<(), Failu
     match args {
         Volumes::Enable(args) => enable::enable(args, out).await,
         Volumes::Disable => enable::disable(out).await,
-        Volumes::Serve => protocol::serve(settings::directory()?).await,
+        Volumes::List(args) => list::run(args, out).await,
+        Volumes::Take { name } => print(out, Store::as_root()?.take(name)?),
+        Volumes::Set { name, options } => {
+            Store::as_root()?.set(name, &Options::of(options.iter().cloned())?)?;
+            print(out, format!("The volume {name} has the new options."))
+        }
+        Volumes::Restore(args) => restore::run(&Store::as_root()?, args, out).await,
+        Volumes::Import(args) => import::run(&Store::as_root()?, args, out),
+        Volumes::Serve => protocol::serve(Store::at(settings::directory()?)).await,
         Volumes::Revive => revive::run().await,
     }
 }

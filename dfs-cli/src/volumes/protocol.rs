@@ -4,13 +4,13 @@ use super::{
     error::Error,
     options::{Options, is_name},
     plugin::Plugin,
+    settings::SOCKET,
     store::Store,
 };
-use crate::{
-    failure::{Failure, machine},
-    setup::own_name,
-};
-use dfs_host::{notify, paths, task};
+use crate::failure::{Failure, machine};
+use chrono::{DateTime, Utc};
+use dfs_host::{notify, paths, signals, task};
+use dfs_proto::volume::Standing;
 use http_body_util::{BodyExt, Limited};
 use hyper::{
     Request, Response, StatusCode, body::Incoming, header::CONTENT_TYPE, server::conn::http1,
@@ -24,13 +24,14 @@ use std::{
     collections::BTreeMap,
     fs, io,
     os::{fd::AsFd, unix::net},
-    path::PathBuf,
     sync::Arc,
+    time::Duration,
 };
-use tokio::net::UnixListener;
+use tokio::{net::UnixListener, time::timeout};
+use tokio_util::task::TaskTracker;
 
-/// Docker finds the driver `dfs` by this name.
-pub(super) const SOCKET: &str = "/run/docker/plugins/dfs.sock";
+/// The longest wait for the accepted requests at a stop.
+const STOP_TIME: Duration = Duration::from_secs(30);
 
 const BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -61,30 +62,27 @@ fn listener() -> io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
-/// Serves the volumes below `directory`, until a signal ends the process.
-pub(super) async fn serve(directory: PathBuf) -> Result<(), Failure> {
+/// Serves the volumes until a signal.
+///
+/// Docker repeats a broken call without its arguments. So each request has its own connection, which either
+/// gets its answer here, or waits in systemd's socket for the next process.
+pub(super) async fn serve(store: Store) -> Result<(), Failure> {
     umask(Mode::from_bits_truncate(0o022));
     let listener = listener().map_err(machine(format!("listen on {SOCKET}")))?;
-    let plugin = Plugin::new(Store {
-        directory,
-        machine: own_name(),
-    });
+    let (plugin, stop, requests) = (Plugin::new(store), signals::shutdown(), TaskTracker::new());
     task::spawn(plugin.clone().follow());
     notify::ready();
-    loop {
-        let (stream, _) = listener
-            .accept()
-            .await
-            .map_err(machine("accept an engine"))?;
+    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+        let (stream, _) = accepted.map_err(machine("accept an engine"))?;
         let plugin = plugin.clone();
         let service = service_fn(move |request| respond(plugin.clone(), request));
         let mut builder = http1::Builder::new();
-        task::spawn(
-            builder
-                .header_read_timeout(None)
-                .serve_connection(TokioIo::new(stream), service),
-        );
+        let builder = builder.keep_alive(false).header_read_timeout(None);
+        task::spawn(requests.track_future(builder.serve_connection(TokioIo::new(stream), service)));
     }
+    requests.close();
+    let _ = timeout(STOP_TIME, requests.wait()).await;
+    Ok(())
 }
 
 async fn respond(
@@ -117,6 +115,21 @@ async fn arguments(body: Incoming) -> Result<Arguments, Error> {
     }
 }
 
+/// Adds the details of `docker volume inspect`.
+async fn describe(plugin: &Arc<Plugin>, name: String, mut volume: Value) -> Value {
+    if let Some((born, tenure)) = plugin.describe(name).await {
+        let owner = match tenure.standing {
+            Standing::Plain | Standing::Free => "none".to_owned(),
+            Standing::Shared => "shared".to_owned(),
+            Standing::Owned => "this machine".to_owned(),
+            Standing::Foreign | Standing::Lost => tenure.moved_to.unwrap_or_default(),
+        };
+        volume["CreatedAt"] = json!(DateTime::<Utc>::from(born).to_rfc3339());
+        volume["Status"] = json!({ "Owner": owner, "Details": "dfs volumes list" });
+    }
+    volume
+}
+
 async fn answer(plugin: &Arc<Plugin>, call: &str, arguments: Arguments) -> Result<Value, Error> {
     let Arguments { name, id, opts } = arguments;
     let volume =
@@ -129,18 +142,22 @@ async fn answer(plugin: &Arc<Plugin>, call: &str, arguments: Arguments) -> Resul
             let all = Value::from_iter(plugin.list().await.iter().map(|name| volume(name)));
             Ok(json!({ "Volumes": all }))
         }
-        "Get" if plugin.has(&name).await => Ok(json!({ "Volume": named })),
+        // This is such a repeat, after a crash. A denial would make Docker create a local volume.
+        "Get" if name.is_empty() => Ok(json!({ "Volume": named })),
+        "Get" if plugin.has(&name).await => {
+            Ok(json!({ "Volume": describe(plugin, name, named).await }))
+        }
         // Podman creates a volume only after these words.
         "Get" => Err(Error::Missing(name)),
         _ if !is_name(&name) => Err(Error::Name(name)),
         "Create" => plugin
-            .create(name, Options::of(&opts.unwrap_or_default())?)
+            .create(name, Options::of(opts.unwrap_or_default())?)
             .await
             .map(done),
         "Remove" => plugin.remove(name).await.map(done),
         "Path" => Ok(named),
         "Mount" => plugin.mount(name, &id).await.map(|()| named),
-        "Unmount" => plugin.unmount(&name, &id).await.map(done),
+        "Unmount" => plugin.unmount(name, &id).await.map(done),
         other => Err(Error::Request(format!("{other:?}"))),
     }
 }

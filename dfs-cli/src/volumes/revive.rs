@@ -3,19 +3,29 @@
 //! Neither engine repeats a failed start, and a bind of a mount that has ended stays dead. Holding an
 //! engine back would stop the machine's other containers too.
 
-use super::{error::Error, plugin::saved_names, protocol::SOCKET, settings, store::output};
+use super::{
+    engine::{Container, Engine, text},
+    error::Error,
+    hidden,
+    plugin::saved_names,
+    programs::output,
+    settings::{self, SOCKET},
+    store::Store,
+};
 use crate::{
     failure::Failure,
     mounts::{self, Mount},
 };
 use chrono::DateTime;
+use dfs_host::volume;
+use dfs_proto::volume::{Standing, VolumeCall};
 use nix::{
     errno::Errno,
     sys::statfs::{FUSE_SUPER_MAGIC, statfs},
 };
 use serde_json::Value;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -27,22 +37,12 @@ use tokio::{task::spawn_blocking, time::sleep};
 /// The pause between two looks at the containers.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum Engine {
-    Docker,
-    Podman,
-}
-
-/// The output of `inspect` for one container.
-struct Container(Value);
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
+/// After so many failed starts in a row beside a mount that answers, the cause is not dfs.
+const ATTEMPTS_MAX: u32 = 30;
 
 impl Container {
     /// Each of its mounts that dfs provides, with a path of the host on the same dfs mount.
-    fn mounts(&self, table: &[Mount]) -> Vec<(&Value, PathBuf)> {
+    fn dfs_mounts(&self, table: &[Mount]) -> Vec<(&Value, PathBuf)> {
         let point = |mount: &Value| match text(&mount["Driver"]) {
             "dfs" => settings::directory().ok(),
             _ => {
@@ -51,18 +51,28 @@ impl Container {
                 Some(found.point.clone())
             }
         };
-        let all = self.0["Mounts"].as_array().into_iter().flatten();
-        all.filter_map(|mount| Some((mount, point(mount)?)))
+        self.mounts()
+            .filter_map(|mount| Some((mount, point(mount)?)))
             .collect()
     }
 
     fn policy(&self) -> &str {
-        text(&self.0["HostConfig"]["RestartPolicy"]["Name"])
+        text(&self.facts["HostConfig"]["RestartPolicy"]["Name"])
+    }
+
+    /// Whether it needs the namespaces of another container, and so fails to start without that one.
+    fn joins(&self, other: &Container) -> bool {
+        let modes =
+            ["NetworkMode", "PidMode", "IpcMode"].map(|key| text(&self.facts["HostConfig"][key]));
+        let mut joined = modes
+            .iter()
+            .filter_map(|mode| mode.strip_prefix("container:"));
+        joined.any(|one| other.id().starts_with(one) || other.name() == one)
     }
 
     /// Whether it has a mount that has ended, or the bare directory in place of the mount at `point`.
     fn has_lost(&self, mount: &Value, point: &Path) -> bool {
-        let (pid, inside) = (&self.0["State"]["Pid"], text(&mount["Destination"]));
+        let (pid, inside) = (&self.facts["State"]["Pid"], text(&mount["Destination"]));
         match statfs(&*format!("/proc/{pid}/root/{inside}")) {
             Ok(found) => {
                 found.filesystem_type() != FUSE_SUPER_MAGIC
@@ -72,139 +82,143 @@ impl Container {
         }
     }
 
-    /// Whether its last start has failed at this mount. One that has never run is left to its user.
-    fn has_failed_at(&self, mount: &Value) -> bool {
-        let (error, source) = (text(&self.0["State"]["Error"]), text(&mount["Source"]));
-        text(&self.0["State"]["Status"]) == "exited"
-            && (error.to_lowercase().contains("volume")
-                || !source.is_empty() && error.contains(source))
+    /// Whether its last start has failed. One that has never run is left to its user.
+    fn has_failed(&self) -> bool {
+        // Some versions of Podman never clear the error.
+        let is_stopped = self.facts["State"]["StoppedByUser"] == true;
+        self.state("Status") == "exited" && !self.state("Error").is_empty() && !is_stopped
     }
 
     /// Whether Podman has not started it in this boot, although its unit has tried. Podman records no error.
     fn has_missed_boot(&self) -> bool {
-        let started = DateTime::parse_from_rfc3339(text(&self.0["State"]["StartedAt"]));
+        let started = DateTime::parse_from_rfc3339(self.state("StartedAt"));
         let boot = fs::metadata(Engine::Podman.sign()).map_or(0, |sign| sign.mtime());
         let mut unit = Command::new("systemctl");
         let unit = unit.args(["show", "--value", "-p", "ExecMainStatus", "podman-restart"]);
         self.policy() == "always"
             && started.is_ok_and(|started| (1..boot).contains(&started.timestamp()))
-            && output(unit).is_ok_and(|code| code.trim_ascii() != b"0")
+            && output(unit).is_ok_and(|code| code != "0")
     }
 
     /// The command that it needs, if its dfs mounts answer.
-    fn remedy(&self, engine: Engine, table: &[Mount]) -> Option<&'static str> {
-        let own = self.mounts(table);
+    fn remedy(&self, all: &[Container], table: &[Mount]) -> Option<&'static str> {
+        let own = self.dfs_mounts(table);
         let has_lost = || own.iter().any(|(mount, point)| self.has_lost(mount, point));
-        let has_failed = own.iter().any(|(mount, _)| self.has_failed_at(mount));
+        let joined = all.iter().filter(|other| self.joins(other));
+        let needed = [
+            own.clone(),
+            joined.flat_map(|other| other.dfs_mounts(table)).collect(),
+        ]
+        .concat();
         let restarts = !["", "no"].contains(&self.policy());
-        let is_task = !self.0["Config"]["Labels"]["com.docker.swarm.task.id"].is_null();
-        let verb = match text(&self.0["State"]["Status"]) {
-            _ if own.is_empty() => return None,
+        let is_task = !self.label("com.docker.swarm.task.id").is_empty();
+        let verb = match self.state("Status") {
+            _ if needed.is_empty() || self.is_evicted() => return None,
             // Swarm replaces a task that has stopped.
             "running" if is_task && has_lost() => "stop",
             "running" if restarts && has_lost() => "restart",
             "running" => return None,
-            _ if restarts && has_failed => "start",
-            _ if engine == Engine::Podman && self.has_missed_boot() => "start",
+            _ if restarts && self.has_failed() => "start",
+            _ if self.engine == Engine::Podman && self.has_missed_boot() => "start",
             _ => return None,
         };
-        own.iter()
+        needed
+            .iter()
             .all(|(_, point)| statfs(point).is_ok())
             .then_some(verb)
     }
+
+    /// One of its volumes that another machine has had since this one.
+    fn moved_volume(&self) -> Result<Option<&str>, Error> {
+        for name in self.volumes("dfs") {
+            let store =
+                Store::at(settings::directory().map_err(|why| Error::Program(why.to_string()))?);
+            let mut held = volume::held(&store.directory)?.into_iter().flatten();
+            let tenure = store.ask(VolumeCall::Inspect(store.find(name)?))?;
+            if tenure.is_some_and(|one| one.moved_to.is_some())
+                || held.any(|one| one.name == name && one.standing == Standing::Lost)
+            {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
+    fn revive(&self, verb: &str) -> Result<(), Error> {
+        if let Some(volume) = self.moved_volume()? {
+            return self.evict(volume);
+        }
+        self.engine.call([verb, self.id()])?;
+        tracing::info!(
+            name = self.name(),
+            verb,
+            "revived a container whose dfs mount is back"
+        );
+        Ok(())
+    }
 }
 
-impl Engine {
-    /// A file that exists once the engine has run in this boot. A call would start a stopped Docker.
-    fn sign(self) -> &'static str {
-        match self {
-            Engine::Docker => "/run/docker.pid",
-            Engine::Podman => "/run/libpod/alive",
-        }
-    }
+/// The memory of one engine's looks.
+#[derive(Default)]
+struct Watch {
+    /// The failed attempts of each container that is due.
+    attempts: BTreeMap<String, u32>,
+    logged: BTreeSet<String>,
+}
 
-    fn call<'a>(self, words: impl IntoIterator<Item = &'a str>) -> Result<String, Error> {
-        let (program, local) = match self {
-            Engine::Docker => ("docker", "--context=default"),
-            Engine::Podman => ("podman", "--remote=false"),
-        };
-        let printed = output(Command::new(program).arg(local).args(words))?;
-        Ok(String::from_utf8_lossy(&printed).into_owned())
-    }
-
+impl Watch {
     /// Revives the containers that are due, and returns the failures.
-    fn look(self) -> Result<BTreeSet<String>, Error> {
+    fn look(&mut self, engine: Engine) -> Result<BTreeSet<String>, Error> {
         let (table, mut failures) = (mounts::all()?, BTreeSet::new());
-        if !Path::new(self.sign()).exists() || table.iter().all(|one| one.master.is_none()) {
+        let earlier = std::mem::take(&mut self.attempts);
+        if !engine.sign().exists() || table.iter().all(|one| one.master.is_none()) {
             return Ok(failures);
         }
-        // Docker loads a plugin only on demand, and Swarm gives no task to a machine where it is not loaded.
-        if self == Engine::Docker && Path::new(SOCKET).exists() {
-            failures.extend(hidden_volumes(&saved_names()));
+        let all = engine.containers()?;
+        if engine == Engine::Docker && Path::new(SOCKET).exists() {
+            failures.extend(hidden::volumes(&saved_names(), &all));
         }
-        let ids = self.call(["ps", "--all", "--quiet"])?;
-        if ids.trim().is_empty() {
-            return Ok(failures);
-        }
-        let all = self.call(["container", "inspect"].into_iter().chain(ids.lines()))?;
-        let all: Vec<Value> =
-            serde_json::from_str(&all).map_err(|why| Error::Program(why.to_string()))?;
-        for container in all.into_iter().map(Container) {
-            let Some(verb) = container.remedy(self, &table) else {
-                continue;
-            };
-            let name = text(&container.0["Name"]);
-            match self.call([verb, text(&container.0["Id"])]) {
-                Ok(_) => tracing::info!(name, verb, "revived a container whose dfs mount is back"),
-                Err(why) => _ = failures.insert(format!("cannot {verb} {name}: {why}")),
+        for (container, verb) in all
+            .iter()
+            .filter_map(|one| Some((one, one.remedy(&all, &table)?)))
+        {
+            let attempts = earlier.get(container.id()).copied().unwrap_or(0);
+            match (attempts < ATTEMPTS_MAX).then(|| container.revive(verb)) {
+                Some(Ok(())) => continue,
+                Some(Err(why)) => {
+                    _ = failures.insert(format!("cannot {verb} {}: {why}", container.name()))
+                }
+                None => {}
             }
+            self.attempts
+                .insert(container.id().to_owned(), attempts.saturating_add(1));
         }
         Ok(failures)
     }
+}
 
-    async fn watch(self) {
-        let mut logged = BTreeSet::new();
-        loop {
-            let looked = spawn_blocking(move || self.look())
-                .await
-                .expect("a panic aborts");
+async fn watch(engine: Engine) {
+    let mut watch = Watch::default();
+    loop {
+        let look = spawn_blocking(move || {
+            let looked = watch.look(engine);
             let failures =
                 looked.unwrap_or_else(|why| [format!("cannot list the containers: {why}")].into());
             failures
-                .difference(&logged)
-                .for_each(|failure| tracing::warn!(engine = ?self, ?failure));
-            logged = failures;
-            sleep(INTERVAL).await;
-        }
+                .difference(&watch.logged)
+                .for_each(|failure| tracing::warn!(?engine, ?failure));
+            Watch {
+                logged: failures,
+                ..watch
+            }
+        });
+        watch = look.await.expect("a panic aborts");
+        sleep(INTERVAL).await;
     }
-}
-
-/// Describes each local volume of Docker that has one of these names.
-pub(super) fn hidden_volumes(names: &BTreeSet<String>) -> Vec<String> {
-    let list = || {
-        Engine::Docker
-            .call(["volume", "ls", "--format={{.Driver}} {{.Name}}"])
-            .ok()
-    };
-    let all = Path::new(Engine::Docker.sign())
-        .exists()
-        .then(list)
-        .flatten()
-        .unwrap_or_default();
-    let local = all.lines().filter_map(|line| line.strip_prefix("local "));
-    let describe = |name| {
-        format!(
-            "Docker's local volume {name} hides the one in dfs: save its files, and run `docker volume rm {name}`"
-        )
-    };
-    local
-        .filter(|name| names.contains(*name))
-        .map(describe)
-        .collect()
 }
 
 /// Runs until a signal ends the process.
 pub(super) async fn run() -> Result<(), Failure> {
-    tokio::join!(Engine::Docker.watch(), Engine::Podman.watch());
+    tokio::join!(watch(Engine::Docker), watch(Engine::Podman));
     Ok(())
 }

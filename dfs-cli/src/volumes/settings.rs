@@ -1,8 +1,11 @@
-//! The file volumes.toml.
+//! The file volumes.toml, and the plugin's socket.
 
 use crate::failure::Failure;
 use dfs_host::{paths, settings::SettingsFile};
 use std::path::PathBuf;
+
+/// Docker finds the driver `dfs` by this name.
+pub(super) const SOCKET: &str = "/run/docker/plugins/dfs.sock";
 
 pub(super) fn settings() -> Result<SettingsFile, Failure> {
     Ok(SettingsFile::open(&paths::settings().join("volumes.toml"))?)

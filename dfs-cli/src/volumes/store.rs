@@ -1,74 +1,109 @@
-//! Creates, marks and removes the directories of volumes through the mount. Each call may block.
+//! Creates, changes and removes the directories of volumes through the mount. Each call may block.
 
 use super::{
     error::Error,
+    marks::Marks,
     options::{Options, is_name},
-    uses,
+    programs::{dfs, is_admin, output, remove_tree},
+    settings, uses,
 };
-use crate::mounts;
-use dfs_host::paths;
-use dfs_proto::checksum::Crc32c;
-use dfs_trust::{Credentials, Role};
-use nix::fcntl::{FcntlArg, fcntl};
+use crate::{
+    failure::Failure,
+    mounts,
+    obstacle::Obstacle,
+    setup::{may_install, own_name},
+};
+use dfs_host::{report::shell_word, volume};
+use dfs_proto::{
+    checksum::Crc32c,
+    id::InodeId,
+    volume::{Tenure, VolumeCall},
+};
+use nix::{
+    errno::Errno,
+    fcntl::{FcntlArg, fcntl},
+};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File, Permissions},
     io::{self, ErrorKind},
-    os::unix::{
-        fs::{PermissionsExt, chown},
-        process::CommandExt,
-    },
+    os::unix::fs::{DirEntryExt, MetadataExt, PermissionsExt, chown},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
 };
 use tokio_util::sync::CancellationToken;
 
-/// The directory with a file VOLUME@MACHINE for each machine that uses a volume.
-const MARKS: &str = ".users";
-
-/// The file in which each volume has one byte for its lock.
+/// The file in which each volume has one byte for each of its locks.
 const LOCKS: &str = ".lock";
 
 /// The permissions of Docker's own volumes.
-const MODE: u16 = 0o755;
+const MODE: u32 = 0o755;
 
 /// The directory of all volumes.
 #[derive(Debug)]
 pub(super) struct Store {
     pub(super) directory: PathBuf,
-    pub(super) machine: String,
+    pub(super) marks: Marks,
+}
+
+/// Excludes all other changes of one volume, on all machines, until it is dropped.
+pub(super) struct Lock {
+    _file: File,
 }
 
 impl Store {
-    /// Returns the directory's path in dfs, and fails if no mount provides it (V1).
-    pub(super) fn top(&self) -> io::Result<PathBuf> {
-        let all = mounts::all()?;
-        let found = mounts::enter(&self.directory, &all, |_| None).map(|(_, path)| path);
-        found.ok_or_else(|| {
-            io::Error::other(format!("no dfs mount has {}", self.directory.display()))
-        })
+    pub(super) fn at(directory: PathBuf) -> Store {
+        let marks = Marks {
+            directory: directory.join(".users"),
+            machine: own_name().replace('/', "_"),
+        };
+        Store { directory, marks }
     }
 
-    pub(super) fn names(&self) -> io::Result<BTreeSet<String>> {
+    /// The store for a command.
+    pub(super) fn as_root() -> Result<Store, Failure> {
+        if !may_install() {
+            return Err(Obstacle::NeedsRoot.into());
+        }
+        let store = Store::at(settings::directory()?);
+        match store.directory.try_exists().map_err(Error::from)? {
+            true => Ok(store),
+            false => Err(Failure::Declined(format!(
+                "{} does not exist: run `sudo dfs volumes enable`, and see `dfs mounts`",
+                shell_word(&store.directory)
+            ))),
+        }
+    }
+
+    /// Returns the mount's device and the directory's path in dfs, and fails if no mount provides it (V1).
+    pub(super) fn top(&self) -> io::Result<(String, PathBuf)> {
+        let all = mounts::all()?;
+        let found = mounts::enter(&self.directory, &all, |_| None);
+        found
+            .map(|(mount, path)| (mount.device.clone(), path))
+            .ok_or_else(|| {
+                io::Error::other(format!("no dfs mount has {}", self.directory.display()))
+            })
+    }
+
+    pub(super) fn bound(&self) -> io::Result<BTreeSet<String>> {
+        self.top().map(|(device, path)| uses::bound(&device, &path))
+    }
+
+    pub(super) fn volumes(&self) -> io::Result<BTreeMap<String, InodeId>> {
         self.top()?;
-        let mut names = BTreeSet::new();
+        let mut all = BTreeMap::new();
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
-            if entry.file_type()?.is_dir() {
-                names.extend(
-                    entry
-                        .file_name()
-                        .into_string()
-                        .ok()
-                        .filter(|name| is_name(name)),
-                );
+            if let Some(name) = entry.file_name().to_str().filter(|name| is_name(name))
+                && entry.file_type()?.is_dir()
+            {
+                all.insert(name.to_owned(), InodeId(entry.ino()));
             }
         }
-        Ok(names)
+        Ok(all)
     }
 
-    /// Excludes all other changes of this volume, on all machines, until the file is closed.
-    fn lock(&self, name: &str) -> io::Result<File> {
+    fn lock_with(&self, name: &str, call: fn(&libc::flock) -> FcntlArg<'_>) -> io::Result<Lock> {
         self.top()?;
         let mut options = File::options();
         let file = options
@@ -82,165 +117,158 @@ impl Store {
             l_len: 1,
             l_pid: 0,
         };
-        fcntl(&file, FcntlArg::F_OFD_SETLKW(&range))?;
-        Ok(file)
+        fcntl(&file, call(&range))?;
+        Ok(Lock { _file: file })
     }
 
-    fn exists(&self, name: &str) -> Result<bool, Error> {
+    pub(super) fn lock(&self, name: &str) -> io::Result<Lock> {
+        self.lock_with(name, |range| FcntlArg::F_OFD_SETLKW(range))
+    }
+
+    pub(super) fn try_lock(&self, name: &str) -> io::Result<Option<Lock>> {
+        match self.lock_with(name, |range| FcntlArg::F_OFD_SETLK(range)) {
+            Err(error) if error.raw_os_error() == Some(Errno::EAGAIN as i32) => Ok(None),
+            locked => locked.map(Some),
+        }
+    }
+
+    pub(super) fn ask(&self, call: VolumeCall) -> io::Result<Option<Tenure>> {
+        volume::ask(&self.directory, call)
+    }
+
+    /// The directory of a volume, if it exists.
+    pub(super) fn lookup(&self, name: &str) -> Result<Option<InodeId>, Error> {
+        if !is_name(name) {
+            return Err(Error::Name(name.to_owned()));
+        }
         match self.directory.join(name).symlink_metadata() {
-            Ok(found) if found.is_dir() => Ok(true),
+            Ok(found) if found.is_dir() => Ok(Some(InodeId(found.ino()))),
             Ok(_) => Err(Error::NoDirectory(name.to_owned())),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Creates a volume unless it exists. It gets its name only with all its options (V2).
+    /// The directory of a volume that exists and is whole.
+    pub(super) fn find(&self, name: &str) -> Result<InodeId, Error> {
+        let found = self
+            .lookup(name)?
+            .ok_or_else(|| Error::Missing(name.to_owned()))?;
+        let removal = self.marks.removal(name);
+        match removal.try_exists()? {
+            true => Err(Error::HalfRemoved(shell_word(removal))),
+            false => Ok(found),
+        }
+    }
+
+    /// The hidden path at which a volume is prepared. The remains of an interrupted attempt are removed.
+    pub(super) fn draft(&self, name: &str, _: &Lock) -> Result<PathBuf, Error> {
+        let draft = self.directory.join(format!(".new-{name}"));
+        if draft.try_exists()? {
+            remove_tree(&draft)?;
+        }
+        Ok(draft)
+    }
+
+    /// Gives a draft its name (V2).
+    pub(super) fn publish(&self, draft: &Path, name: &str) -> Result<(), Error> {
+        self.marks.set_file(self.marks.removal(name), false)?;
+        fs::rename(draft, self.directory.join(name))?;
+        Ok(self.sync()?)
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        File::open(&self.directory)?.sync_all()
+    }
+
+    /// Creates a volume, or gives the options to its existing directory.
     pub(super) fn create(&self, name: &str, options: &Options) -> Result<(), Error> {
+        let lock = self.lock(name)?;
+        if self.lookup(name)?.is_some() {
+            return self.apply(&self.directory.join(name), options);
+        }
+        self.make(name, &lock, options, |draft| {
+            fs::create_dir(draft)?;
+            Ok(fs::set_permissions(draft, Permissions::from_mode(MODE))?)
+        })
+    }
+
+    /// Makes a volume from the directory that `fill` creates. It gets its name only with all its options (V2).
+    pub(super) fn make(
+        &self,
+        name: &str,
+        lock: &Lock,
+        options: &Options,
+        fill: impl FnOnce(&Path) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let draft = self.draft(name, lock)?;
+        match fill(&draft).and_then(|()| self.apply(&draft, options)) {
+            Ok(()) => self.publish(&draft, name),
+            Err(error) => remove_tree(&draft).and(Err(error)),
+        }
+    }
+
+    /// Changes the options of a volume.
+    pub(super) fn set(&self, name: &str, options: &Options) -> Result<(), Error> {
         let _lock = self.lock(name)?;
-        if self.exists(name)? {
+        self.find(name)?;
+        self.apply(&self.directory.join(name), options)
+    }
+
+    /// Makes a directory a volume with these options.
+    fn apply(&self, path: &Path, options: &Options) -> Result<(), Error> {
+        let (terms, found) = (&options.terms, path.metadata()?);
+        let size = options
+            .bytes
+            .map(|bytes| ("quota", format!("--bytes={bytes}")));
+        let copies = terms
+            .copies
+            .map(|count| ("policy", format!("--copies={count}")));
+        for (command, option) in size.into_iter().chain(copies) {
+            output(dfs(path).args([command, "set", &option]).arg(path))
+                .map_err(|error| if is_admin() { error } else { Error::NeedsAdmin })?;
+        }
+        let defined = self.ask(VolumeCall::Define(InodeId(found.ino()), options.is_shared))?;
+        if defined.is_none() && options.is_shared.is_some() {
+            return Err(Error::Outdated);
+        }
+        // Only the owner may change these, so equal ones are skipped.
+        let uid = terms.uid.filter(|uid| *uid != found.uid());
+        let gid = terms.gid.filter(|gid| *gid != found.gid());
+        let mode = terms
+            .mode
+            .map(u32::from)
+            .filter(|mode| *mode != found.mode() & 0o7777);
+        if uid.or(gid).or(mode).is_none() {
             return Ok(());
         }
-        let draft = self.directory.join(format!(".new-{name}"));
-        unless(ErrorKind::NotFound, fs::remove_dir(&draft))?;
-        fs::create_dir(&draft)?;
-        if let Err(error) = apply(&draft, options) {
-            fs::remove_dir(&draft)?;
-            return Err(error);
+        if let Some(why) = defined.as_ref().and_then(volume::refusal) {
+            return Err(Error::Program(format!(
+                "{why}: set uid, gid and mode there"
+            )));
         }
-        fs::rename(&draft, self.directory.join(name))?;
-        Ok(File::open(&self.directory)?.sync_all()?)
-    }
-
-    fn mark(&self, name: &str, machine: &str) -> PathBuf {
-        let mark = format!("{name}@{}", machine.replace('/', "_"));
-        self.directory.join(MARKS).join(mark)
-    }
-
-    /// All marks, as names of volume and machine.
-    fn marks(&self) -> io::Result<Vec<(String, String)>> {
-        let entries = match fs::read_dir(self.directory.join(MARKS)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?.collect::<io::Result<Vec<_>>>()?,
-        };
-        let split = |entry: &fs::DirEntry| {
-            let mark = entry.file_name();
-            let (name, machine) = mark.to_str()?.split_once('@')?;
-            Some((name.to_owned(), machine.to_owned()))
-        };
-        Ok(entries.iter().filter_map(split).collect())
-    }
-
-    /// Marks a volume as used by this machine (V3).
-    pub(super) fn claim(&self, name: &str) -> Result<(), Error> {
-        let _lock = self.lock(name)?;
-        if !self.exists(name)? {
-            return Err(Error::Missing(name.to_owned()));
-        }
-        let marks = self.directory.join(MARKS);
-        unless(ErrorKind::AlreadyExists, fs::create_dir(&marks))?;
-        let mark = self.mark(name, &self.machine);
-        if !mark.try_exists()? {
-            File::create(mark)?;
-            File::open(marks)?.sync_all()?;
-        }
-        Ok(())
-    }
-
-    fn is_unused(&self, name: &str) -> io::Result<bool> {
-        Ok(!uses::is_recorded(name) && !uses::is_bound(&self.top()?.join(name)))
-    }
-
-    /// Removes this machine's marks from the volumes that it no longer uses.
-    pub(super) fn release_unused(&self) -> io::Result<()> {
-        for (name, machine) in self.marks()? {
-            let mark = self.mark(&name, &machine);
-            if mark == self.mark(&name, &self.machine) && self.is_unused(&name)? {
-                let _lock = self.lock(&name)?;
-                if self.is_unused(&name)? {
-                    unless(ErrorKind::NotFound, fs::remove_file(mark))?;
-                }
-            }
-        }
-        Ok(())
+        chown(path, uid, gid)?;
+        Ok(mode.map_or(Ok(()), |mode| {
+            fs::set_permissions(path, Permissions::from_mode(mode))
+        })?)
     }
 
     /// Removes a volume without marks. It stays if the request has failed meanwhile.
     pub(super) fn remove(&self, name: &str, abandoned: &CancellationToken) -> Result<(), Error> {
-        self.release_unused()?;
         let _lock = self.lock(name)?;
-        if !self.exists(name)? {
+        if self.lookup(name)?.is_none() {
             return Ok(());
         }
+        self.marks.refuse(name, |_| true)?;
         // Without an administrator, `dfs undo` relies on the snapshot that `rm` causes.
         if is_admin() {
             let _ = output(dfs(&self.directory).args(["snapshot", "create"]));
         }
-        if let Some((_, machine)) = self.marks()?.into_iter().find(|(used, _)| used == name) {
-            let mark = self.mark(name, &machine);
-            return Err(Error::InUse { machine, mark });
-        }
         if abandoned.is_cancelled() {
             return Err(io::Error::from(ErrorKind::TimedOut).into());
         }
-        // `dfs undo` takes back one process of `rm` as a whole.
-        let path = self.directory.join(name);
-        output(
-            Command::new("rm")
-                .args(["-rf", "--one-file-system"])
-                .arg(path),
-        )?;
-        Ok(File::open(&self.directory)?.sync_all()?)
+        self.marks.set_file(self.marks.removal(name), true)?;
+        remove_tree(&self.directory.join(name))?;
+        Ok(self.marks.set_file(self.marks.removal(name), false)?)
     }
-}
-
-fn unless(harmless: ErrorKind, result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| {
-        if error.kind() == harmless {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
-}
-
-fn apply(draft: &Path, Options { terms, bytes }: &Options) -> Result<(), Error> {
-    chown(draft, Some(terms.uid), Some(terms.gid))?;
-    let mode = terms.mode.unwrap_or(MODE).into();
-    fs::set_permissions(draft, Permissions::from_mode(mode))?;
-    let size = bytes.map(|bytes| ("quota", format!("--bytes={bytes}")));
-    let copies = terms
-        .copies
-        .map(|count| ("policy", format!("--copies={count}")));
-    for (command, option) in size.into_iter().chain(copies) {
-        output(dfs(draft).args([command, "set", &option]).arg(draft))
-            .map_err(|error| if is_admin() { error } else { Error::NeedsAdmin })?;
-    }
-    Ok(())
-}
-
-/// Whether this machine has an administrator's identity.
-pub(super) fn is_admin() -> bool {
-    matches!(
-        Credentials::load(&paths::identity(Role::Admin)),
-        Ok(Some(_))
-    )
-}
-
-/// This program, which finds the cluster by its directory.
-fn dfs(directory: &Path) -> Command {
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("dfs").current_dir(directory);
-    command
-}
-
-/// Runs a program to its end, and returns its output.
-pub(super) fn output(command: &mut Command) -> Result<Vec<u8>, Error> {
-    // With these variables, Podman would leave its containers in this service's control group.
-    let command = command
-        .env_remove("INVOCATION_ID")
-        .env_remove("NOTIFY_SOCKET");
-    let output = command.stdin(Stdio::null()).output()?;
-    let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    (output.status.success().then_some(output.stdout)).ok_or(Error::Program(message))
 }

@@ -2,10 +2,7 @@
 //!
 //! The records lie in /run, so they outlast the plugin, but not a power cut.
 
-use dfs_host::{
-    paths,
-    procfs::mounts::{self, FSTYPE},
-};
+use dfs_host::{paths, procfs::mounts};
 use dfs_proto::checksum::Crc32c;
 use std::{
     collections::BTreeSet,
@@ -47,7 +44,7 @@ impl Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        // A record that stays only delays the removal of its volume.
+        // A record that stays only delays the release of its volume.
         let _ = self.0.as_ref().map(fs::remove_file);
     }
 }
@@ -67,13 +64,26 @@ pub(super) fn is_recorded(name: &str) -> bool {
     records.any(|record| age(record).is_none_or(|age| age < START_TIME))
 }
 
-/// Whether any process has a bind of this path in dfs. `docker cp` ends the use of a running container.
-pub(super) fn is_bound(path: &Path) -> bool {
+/// The volumes below this path of a mount of which any process has a bind. The records alone miss some:
+/// `docker cp` ends the use of a running container, and Podman restarts one without a call.
+pub(super) fn bound(device: &str, top: &Path) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let volume = |path: PathBuf| {
+        Some(
+            path.strip_prefix(top)
+                .ok()?
+                .iter()
+                .next()?
+                .to_str()?
+                .to_owned(),
+        )
+    };
     processes
         .map(|process| process.path())
         .filter(|process| fs::read_link(process.join("ns/mnt")).is_ok_and(|own| seen.insert(own)))
         .flat_map(|process| mounts::parse(&fs::read(process.join("mountinfo")).unwrap_or_default()))
-        .any(|mount| mount.fstype == FSTYPE && mount.top().starts_with(path))
+        .filter(|mount| mount.device == device)
+        .filter_map(|mount| volume(mount.top()))
+        .collect()
 }

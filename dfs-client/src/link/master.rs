@@ -12,6 +12,7 @@ mod past;
 mod renewal;
 mod stalled;
 mod succession;
+mod volumes;
 
 pub(crate) use clock::MasterClock;
 
@@ -44,6 +45,7 @@ use dfs_proto::{
 };
 use parking_lot::{Mutex, RwLock};
 use std::{
+    collections::BTreeSet,
     future::Future,
     pin::pin,
     sync::{
@@ -123,6 +125,8 @@ pub(crate) struct Master {
     pub(crate) attached: OnceLock<CancellationToken>,
     /// The mounted directory, and its path unless it is the root.
     pub(crate) top: Mutex<(InodeId, String)>,
+    /// The volumes that this client has last found to be its own.
+    pub(crate) owned: Mutex<BTreeSet<InodeId>>,
     pub(crate) journal: Journal,
     /// The session in the journal.
     recorded: Mutex<Option<(crate::record::SessionRecord, Recorded)>>,
@@ -198,6 +202,7 @@ impl Master {
             stopped: CancellationToken::new(),
             attached: OnceLock::new(),
             top: Mutex::new((InodeId::ROOT, String::new())),
+            owned: Mutex::default(),
         })
     }
 

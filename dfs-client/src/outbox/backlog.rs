@@ -353,18 +353,23 @@ impl Backlog {
     pub(crate) fn drop_removed(&self, is_open: impl Fn(&InodeId) -> bool) {
         let mut gone = self.state.lock().unsent.removed();
         gone.retain(|inode| !is_open(inode));
-        if gone.is_empty() {
-            return;
+        if !gone.is_empty() {
+            self.drop_entries(|entry| gone.contains(&entry.step.subject));
         }
+    }
+
+    /// Drops these entries without their delivery. The caller holds [`Backlog::sending`].
+    pub(crate) fn drop_entries(&self, is_dropped: impl Fn(&Entry) -> bool) {
         self.update(|state| {
             let all = state
                 .unsent
                 .entries
                 .drain(..)
                 .zip(state.records.0.drain(..));
-            let left = all.filter(|(entry, _)| !gone.contains(&entry.step.subject));
+            let left = all.filter(|(entry, _)| !is_dropped(entry));
             (state.unsent.entries, state.records.0) = left.unzip();
-            state.affected.retain(|inode| !gone.contains(inode));
+            let left = state.unsent.inodes();
+            state.affected.retain(|inode| left.contains(inode));
             self.has_entries
                 .store(!state.unsent.entries.is_empty(), SeqCst);
         });

@@ -11,7 +11,7 @@ use dfs_proto::{
     attr::FileKind,
     change::{Change, Changed},
     error::FsError,
-    id::InodeId,
+    id::{InodeId, SessionId},
     session::late::{Late, OutboxChange, Place, STEPS_MAX, SetAside},
     wire::MESSAGE_BYTES_MAX,
 };
@@ -235,7 +235,13 @@ async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Res
         };
         async move { master.late(session, &late).await }
     };
-    let (aside, _) = send((core, table), session, &next.entries, request).await?;
+    let aside = match send((core, table), session, &next.entries, request).await {
+        Err(Error::Refused(FsError::Forfeited(numbers))) => {
+            forfeit(core, table, (origin, &numbers)).await;
+            return Ok(());
+        }
+        sent => sent?.0,
+    };
     drop(sending);
     let (count, shown) = (
         next.entries.len(),
@@ -271,6 +277,49 @@ async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Res
     Ok(())
 }
 
+/// Drops the changes in a lost volume, as a power cut would. The caller holds [`Backlog::sending`].
+async fn forfeit(core: &Core, table: &Table, (origin, numbers): (SessionId, &[u64])) {
+    let (master, mut dropped) = (&core.master, core.master.backlog.unsent());
+    let mut unborn = BTreeSet::new();
+    dropped.entries.retain(
+        |Entry {
+             origin: of, step, ..
+         }| {
+            // The master knows nothing of the inodes that these changes would have created.
+            let directories = step
+                .deferred
+                .change
+                .names()
+                .into_iter()
+                .map(|(parent, _)| parent);
+            let is_lost = *of == origin && numbers.contains(&step.number)
+                || directories
+                    .chain([step.subject])
+                    .any(|inode| unborn.contains(&inode));
+            unborn.extend(step.deferred.inode.filter(|_| is_lost));
+            is_lost
+        },
+    );
+    tracing::warn!(
+        "the unsynced changes of {} are dropped: another machine has taken over their volume",
+        dropped.describe()
+    );
+    fail(core, table, &dropped);
+    master.lease.forget_all();
+    core.listings.forget_all();
+    core.forget_names().await;
+    let ids = BTreeSet::from_iter(
+        dropped
+            .entries
+            .iter()
+            .map(|one| (one.origin, one.step.number)),
+    );
+    master
+        .backlog
+        .drop_entries(|one| ids.contains(&(one.origin, one.step.number)));
+    master.backlog.remove(0, None);
+}
+
 async fn note_set_aside(core: &Core, table: &Table, mut sent: Unsent, aside: &SetAside) {
     sent.entries
         .retain(|entry| entry.step.number >= aside.first);
@@ -285,11 +334,14 @@ async fn note_set_aside(core: &Core, table: &Table, mut sent: Unsent, aside: &Se
             .lost
             .record_unapplied(found.map(|attr| attr.inode), core.now());
     }
-    fail(core, table, &sent, &aside.folders);
+    core.master
+        .lost
+        .record_set_aside(&sent.entries, &aside.folders);
+    fail(core, table, &sent);
 }
 
-/// Reports changes that have not reached their place to their handles, directories and programs.
-fn fail(core: &Core, table: &Table, unsent: &Unsent, folders: &[InodeId]) {
+/// Reports changes that have not reached their place to their handles and directories.
+fn fail(core: &Core, table: &Table, unsent: &Unsent) {
     let (master, subjects) = (
         &core.master,
         unsent.entries.iter().map(|entry| entry.step.subject),
@@ -300,7 +352,6 @@ fn fail(core: &Core, table: &Table, unsent: &Unsent, folders: &[InodeId]) {
     master
         .lost
         .record_unapplied(unsent.inodes().into_iter().chain(parents), core.now());
-    master.lost.record_set_aside(&unsent.entries, folders);
     for file in subjects
         .filter(|inode| master.backlog.affects(*inode))
         .filter_map(|inode| table.get(inode))

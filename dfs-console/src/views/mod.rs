@@ -1,4 +1,4 @@
-//! The six views, one file each. Every view has one main heading.
+//! The views, one file each. Every view has one main heading.
 
 mod activity;
 mod events;
@@ -7,6 +7,7 @@ mod history;
 mod machines;
 mod overview;
 mod space;
+mod volumes;
 
 pub(crate) use activity::activity;
 pub(crate) use events::events;
@@ -14,3 +15,4 @@ pub(crate) use history::history;
 pub(crate) use machines::{machines, masters};
 pub(crate) use overview::overview;
 pub(crate) use space::space;
+pub(crate) use volumes::volumes;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dfs_client::Error;
 use dfs_proto::attr::{AclKind, XattrClass};
 use dfs_proto::mount::{PIN_XATTR, SNAPDIR_XATTR};
-use dfs_proto::{change::XattrMode, error::FsError};
+use dfs_proto::{change::XattrMode, error::FsError, volume::VOLUME_XATTR};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyStatfs, ReplyXattr, Request};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
@@ -159,6 +159,9 @@ impl Adapter {
                 },
             );
         }
+        if let Some(call) = name.as_bytes().strip_prefix(VOLUME_XATTR.as_bytes()) {
+            return self.call_volume(asked, call, size, reply);
+        }
         if name == PIN_XATTR {
             let (dfs, references) = (self.dfs.clone(), self.replier.references.clone());
             let work = async move { dfs.pin(asked.inode).await };
@@ -186,6 +189,29 @@ impl Adapter {
         self.answers.later(asked, reply, work, move |reply, value| {
             sized(reply, &value, size)
         });
+    }
+
+    /// Passes on the call of a container driver. A read of an attribute takes no lock of the kernel, which
+    /// the recalls of a claim could need.
+    fn call_volume(&self, asked: Asked, call: &[u8], size: u32, reply: ReplyXattr) {
+        let (Ok(call), dfs) = (serde_json::from_slice(call), self.dfs.clone()) else {
+            return reply.error(Errno::EINVAL);
+        };
+        let work = async move {
+            match dfs.volume(call).await {
+                // A mount of the previous release gives the same answer.
+                Err(Error::Refused(FsError::NotPermitted)) => Err(FsError::NoAttribute.into()),
+                answer => Ok(answer.map_err(|error| error.to_string())),
+            }
+        };
+        self.answers
+            .later(asked, reply, work, move |reply, answer| {
+                sized(
+                    reply,
+                    &postcard::to_stdvec(&answer).expect("is plain data"),
+                    size,
+                )
+            });
     }
 
     pub(super) fn get_past_xattr(

@@ -19,8 +19,8 @@ pub fn evicted(eviction: &Eviction) -> String {
         files => format!(" and {}", count(files - 1, "smaller file")),
     };
     let cause = match eviction.cause {
-        EvictionCause::Space => "for space".to_owned(),
-        EvictionCause::Quota(directory) => format!("for the quota of inode {directory}"),
+        EvictionCause::Space => "for space",
+        EvictionCause::Quota(_) => "for a quota on that path",
     };
     format!("{size} of {largest}{others}, {cause}")
 }

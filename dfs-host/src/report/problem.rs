@@ -95,6 +95,13 @@ fn clear(host: &str) -> String {
     )
 }
 
+/// Completes "run ...".
+fn enlarge(volume: &str, size: u64) -> String {
+    let mebibytes = size.div_ceil(1 << 20).saturating_mul(2);
+    let volume = shell_word(volume);
+    format!("`sudo dfs quota set {volume} --bytes {mebibytes}MiB` on a master's machine")
+}
+
 fn start(starter: Starter, point: &str) -> String {
     match starter {
         Starter::Unit => format!(
@@ -406,6 +413,19 @@ problems! {
         "Only one minion stores, so new data has one copy until a second is back.",
         format!("Start the other minion with {}, or replace its failed disk. The second copies then follow by themselves.", advice::start("minion")),
     );
+
+    VolumeFull VOLUME_FULL "volume_full" { name: String, path: String, size: u64 } => say(
+        format!("The volume {name} is full, so its programs cannot write."),
+        format!("Delete files in it, or run {}.", enlarge(&path, size)),
+    ).about(name).private();
+    VolumeFilling VOLUME_FILLING "volume_filling" { name: String, path: String, size: u64 } => say(
+        format!("The volume {name} is over 90 % full."),
+        format!("Delete files in it, or run {}.", enlarge(&path, size)),
+    ).about(name).private();
+    VolumePastCut VOLUME_PAST_CUT "volume_past_cut" { name: String, path: String } => say(
+        format!("The oldest snapshots no longer have the volume {name}."),
+        format!("No action is needed. The past of {path} may take twice its size, and less on full disks; `dfs volumes list` shows how far it reaches."),
+    ).about(name).private();
 
     Conflicts CONFLICTS "conflicts" { folders: String } => say(
         "Late changes could not be applied, and were set aside.",

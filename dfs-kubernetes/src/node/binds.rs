@@ -160,13 +160,12 @@ impl Binds {
         in_time(move || descend(root, &handle)).await
     }
 
-    /// A dead bind is covered, so that the target is never a bare directory of the node.
-    pub(super) async fn publish(
+    /// Opens the volume for a target.
+    pub(super) async fn open_for(
         &self,
         (side, handle): (Side, &str),
         target: &Path,
-        flags: MsFlags,
-    ) -> Result<(), Error> {
+    ) -> Result<OwnedFd, Error> {
         if !target.starts_with(self.0.settings.pods()) {
             let real = target.ancestors().nth(6).unwrap_or(target).display();
             return refuse(format!(
@@ -174,11 +173,20 @@ impl Binds {
                  or with that kubeletDir in the chart"
             ));
         }
-        let directory = self.open(side, handle).await?;
+        self.open(side, handle).await
+    }
+
+    /// A dead bind is covered, so that the target is never a bare directory of the node.
+    pub(super) fn publish(
+        &self,
+        directory: &OwnedFd,
+        target: &Path,
+        flags: MsFlags,
+    ) -> Result<(), Error> {
         match self.0.binds()?.0.iter().any(|live| live.point == target) {
             true if flags_at(target)? == flags => Ok(()),
             true => Err(Error::Published),
-            false => bind(&directory, target, flags),
+            false => bind(directory, target, flags),
         }
     }
 

@@ -3,6 +3,7 @@
 mod binds;
 mod messages;
 mod mounts;
+mod ownership;
 mod plugin;
 mod pod;
 mod settings;

@@ -7,6 +7,7 @@ use super::{
         Usage, Usages,
     },
     mounts::Side,
+    ownership,
 };
 use crate::{
     cluster::mount_flags,
@@ -34,6 +35,8 @@ const GET_VOLUME_STATS: i32 = 2;
 const BYTES: i32 = 1;
 const INODES: i32 = 2;
 const READER_ONLY: [i32; 2] = [2, 3];
+/// The modes of ReadWriteOnce and ReadWriteOncePod.
+const SINGLE_WRITER: [i32; 3] = [1, 6, 7];
 
 /// Listens until the future is dropped. Each new socket makes the kubelet register the plugin.
 pub(super) async fn serve(binds: Arc<Binds>) -> Result<(), Error> {
@@ -153,7 +156,7 @@ async fn route(
         "/csi.v1.Node/NodeUnpublishVolume" => {
             unary(request, |one: Published| async move {
                 set_notifying(&binds, &one.target, false)?;
-                binds::unpublish(one.target.as_ref())
+                binds::unpublish(one.target.as_ref()).inspect(|()| ownership::UNBOUND.notify_one())
             })
             .await
         }
@@ -184,10 +187,8 @@ async fn publish(binds: Arc<Binds>, wish: Publish) -> Result<(), Error> {
         ));
     }
     let mut flags = mount_flags(&mount.flags)?;
-    if access
-        .mode
-        .is_some_and(|mode| READER_ONLY.contains(&mode.value))
-    {
+    let mode = access.mode.unwrap_or_default().value;
+    if READER_ONLY.contains(&mode) {
         flags |= MsFlags::MS_RDONLY;
     }
     // The runtime itself enforces a pod's readOnly, but clears the other flags of a bind (K10).
@@ -204,9 +205,14 @@ async fn publish(binds: Arc<Binds>, wish: Publish) -> Result<(), Error> {
     }
     set_notifying(&binds, &wish.target, notifies)?;
     flags.extend(wish.is_read_only.then_some(MsFlags::MS_RDONLY));
-    binds
-        .publish((side, &wish.handle), wish.target.as_ref(), flags)
-        .await
+    let directory = binds
+        .open_for((side, &wish.handle), wish.target.as_ref())
+        .await?;
+    let _claiming = match SINGLE_WRITER.contains(&mode) && !flags.contains(MsFlags::MS_RDONLY) {
+        true => Some(ownership::claim(&binds, &directory).await?),
+        false => None,
+    };
+    binds.publish(&directory, wish.target.as_ref(), flags)
 }
 
 /// Records whether the volume at `target` has the option `notify`. The node's mount has it while any volume does.

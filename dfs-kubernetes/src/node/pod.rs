@@ -1,6 +1,6 @@
 //! The life of a node's pod: it takes the mounts over, serves, and stands by behind its successor (K4).
 
-use super::{Settings, binds::Binds, mounts::Mounts, plugin, subpaths, turn::Turn};
+use super::{Settings, binds::Binds, mounts::Mounts, ownership, plugin, subpaths, turn::Turn};
 use crate::{
     cluster,
     error::{Error, refuse},
@@ -112,6 +112,7 @@ async fn serve(
         failed = plugin::serve(Arc::clone(&binds)) => failed.map(|()| None),
         failed = prove(&binds, is_on_trial, store) => Err(failed),
         () = binds.keep_alive() => Ok(None),
+        () = ownership::tend(&binds) => Ok(None),
         () = subpaths::tend(&binds.0) => Ok(None),
         wished = wished => wished,
         _ = stop => Ok(None),

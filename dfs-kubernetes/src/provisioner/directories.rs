@@ -118,8 +118,8 @@ impl Directories {
                             Make::Directory,
                             terms.directory.mode.unwrap_or(0o777),
                             Caller {
-                                uid: terms.directory.uid,
-                                gid: terms.directory.gid,
+                                uid: terms.directory.uid.unwrap_or(0),
+                                gid: terms.directory.gid.unwrap_or(0),
                                 umask: 0,
                             },
                         )

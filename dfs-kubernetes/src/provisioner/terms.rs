@@ -50,10 +50,10 @@ pub(super) fn require_enforceable(options: Option<&[String]>) -> Result<(), Erro
     }
 }
 
-/// The kubelet passes on only the first access mode, so ReadOnlyMany must not hide a writable one.
+/// The kubelet passes on only the first access mode, so the widest one comes first.
 pub(super) fn writable_first(modes: Option<&[String]>) -> Vec<String> {
     let mut modes = modes.unwrap_or_default().to_vec();
-    modes.sort_by_key(|mode| mode == "ReadOnlyMany");
+    modes.sort_by_key(|mode| (mode == "ReadOnlyMany", mode != "ReadWriteMany"));
     modes
 }
 
@@ -161,7 +161,7 @@ mod tests {
             })
         };
         assert_eq!(read("mode", " 2770").unwrap().directory.mode, Some(0o2770));
-        assert_eq!(read("gid", "50").unwrap().directory.gid, 50);
+        assert_eq!(read("gid", "50").unwrap().directory.gid, Some(50));
         for (key, value) in [
             ("mode", "999"),
             ("copies", "99"),

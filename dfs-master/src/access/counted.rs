@@ -26,6 +26,7 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         | Asked::Watch { session, .. }
         | Asked::DescribeMount { session, .. }
         | Asked::ReportUsers { session, .. }
+        | Asked::Volume { session, .. }
         | Asked::Confirm { session } => (*session, Verb::Events),
         Asked::Committed { session, .. } | Asked::ShareAhead { session, .. } => {
             (*session, Verb::Committed)

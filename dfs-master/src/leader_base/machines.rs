@@ -67,9 +67,10 @@ impl Leadership {
         }
     }
 
-    /// Enables the rules of this build's level. Fails until each member has shown that level (M10).
-    pub(crate) async fn log_level(&self) -> Result<(), FsError> {
-        if level::has(&self.reader.view_tables(), Level::LATEST)? {
+    /// Enables the rules of this build's level, unless the `needed` ones apply. Fails until each member has
+    /// shown that level (M10).
+    pub(crate) async fn log_level(&self, needed: Level) -> Result<(), FsError> {
+        if level::has(&self.reader.view_tables(), needed)? {
             return Ok(());
         }
         self.require_all(false, Level::LATEST.0)?;
@@ -79,7 +80,7 @@ impl Leadership {
     /// Logs the levels that all members have shown.
     pub(crate) async fn raise_level(&self) -> Result<(), FsError> {
         match self.bound_commands().await? && self.have_all_shown(Level::LATEST.0) {
-            true => self.log_level().await,
+            true => self.log_level(Level::LATEST).await,
             false => Ok(()),
         }
     }

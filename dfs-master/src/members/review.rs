@@ -36,6 +36,8 @@ const LOST_AFTER: Duration = Duration::from_secs(60);
 const FASTER: u32 = 4;
 /// A leader with a full disk hands over after this time, in which the others report theirs.
 const FULL_FOR: Duration = Duration::from_millis(1500);
+/// A witness leads for this long, so that the commands that wait for an election see its end.
+const WITNESS_TERM: Duration = Duration::from_secs(3);
 
 fn unavailable(error: impl std::fmt::Display) -> FsError {
     FsError::Unavailable(error.to_string())
@@ -49,6 +51,7 @@ pub(super) fn is_healthy(state: &MemberState) -> bool {
 pub async fn review(member: &Member, space: &SpaceState) {
     let (host, term) = (&member.host, &space.term);
     let (mut had_space, mut applied) = (member.now(), host.group.applied());
+    let elected = member.now();
     loop {
         let news = host.group.peers.news.notified();
         let (now, is_full) = (member.now(), space.reserve.lock().is_full());
@@ -63,6 +66,12 @@ pub async fn review(member: &Member, space: &SpaceState) {
         };
         if let Some(successor) = successor {
             tracing::warn!("the disk of this master is full or hangs: handing over");
+            return term.resign(successor);
+        }
+        if now > elected + WITNESS_TERM
+            && let Some(successor) = relief_of_witness(space)
+        {
+            tracing::info!("this master is a witness: handing over to a machine with a minion");
             return term.resign(successor);
         }
         // A revocation holds the lock while it waits for the log, whose disk may hang.
@@ -280,6 +289,21 @@ pub fn successor(host: &Host, term: &Term) -> Option<u32> {
     candidates
         .map(|state| state.member)
         .max_by_key(|id| replication.matched.get(id))
+}
+
+/// The successor of a witness: the third master beside the two machines that have all minions.
+fn relief_of_witness(space: &SpaceState) -> Option<u32> {
+    let (host, membership) = (&space.host, space.term.replication().membership);
+    let machine = |id: &u32| Some(membership.members.get(id)?.machine.clone());
+    let others = (membership.voters.iter()).filter(|id| **id != host.group.peers.member);
+    let others = BTreeSet::from_iter(others.filter_map(machine));
+    let minions = space.reader.minions().ok().filter(|_| others.len() == 2)?;
+    let storing = BTreeSet::from_iter(minions.into_iter().map(|(_, row)| row.registration.host));
+    let successor = successor(host, &space.term).filter(|_| storing == others)?;
+    // A slow disk would hand over again, and a machine that is away is about to stop.
+    let (peers, name) = (&host.group.peers, machine(&successor)?);
+    let is_fast = peers.all().get(&successor)?.slowest_sync(peers.now()) < STALL;
+    (is_fast && !storing.contains(&host.name) && !space.away().contains(&name)).then_some(successor)
 }
 
 /// The successor of a leader whose disk hangs, if a majority has much faster disks (M15). Disks that

@@ -142,7 +142,7 @@ impl Leader {
             Some(attempt) => attempt.keeps_locks()?,
             None => self.write_lease(session, writable, deferring, is_own),
         };
-        let answer = answer?;
+        let answer = answer.inspect_err(|error| self.space.note_refusal(error))?;
         // A late duplicate must not end a newer lease.
         if index == entry {
             self.release(session, &closed, resets)?;
@@ -215,7 +215,7 @@ impl Leader {
         self.space.account_before(footprint)?;
         match change {
             Change::Reset { .. } => self.require_level(MACHINES_LEVEL)?,
-            Change::ResetPart { .. } => self.log_level().await?,
+            Change::ResetPart { .. } => self.log_level(Level::MANY_LOCKS).await?,
             Change::Outbox(OutboxChange::OpenWithLocks | OutboxChange::NoteLostLocks) => {
                 self.sessions.require_lost_locks()?;
             }

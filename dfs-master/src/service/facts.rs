@@ -3,7 +3,7 @@
 use super::overview::AdminService;
 use crate::{
     activity::overview, leader_base::paths, machines::trials, sessions::inquiry,
-    snapshots::offsite, space::quotas,
+    snapshots::offsite, space::quotas, volumes,
 };
 use dfs_meta::machines::events;
 use dfs_proto::{
@@ -71,6 +71,7 @@ impl AdminService {
             Fact::SnapshotSpace => all.snapshot_space = Some(snapshots.snapshot_space()?),
             Fact::Backup => all.backup = snapshots.backup_space()?,
             Fact::Evictions => all.evictions = Some(snapshots.snapshot_space_row()?.evictions),
+            Fact::Volumes => all.volumes = Some(volumes::describe(leader).await?),
             Fact::Snapshots => all.snapshots = Some(snapshots.snapshots()?),
             Fact::Sessions => all.sessions = Some(self.sessions(leader.now())?),
             Fact::Quotas => all.quotas = Some(quotas::fullest_described(&leader.space).await?),

@@ -11,6 +11,7 @@ use dfs_meta::{
     late::{self, plan::Plan},
     namespace::directory,
     tables::{rows::OutboxRow, txn::Rows},
+    volumes::fence,
 };
 use dfs_proto::{
     change::Change,
@@ -53,8 +54,17 @@ impl Leader {
         let last = late.steps.last().map_or(first, |step| step.number);
         late.steps
             .retain(|step| late::is_repeat(&self.reader.view_tables(), step) != Ok(true));
-        if directory::growing(&self.reader.view_tables(), late.home).is_err() {
-            // The mounted subdirectory is removed.
+        fence::admit_late(&self.reader.view_tables(), session, &late)?;
+        if directory::growing(&self.reader.view_tables(), late.home).is_err()
+            || fence::check(
+                &self.reader.view_tables(),
+                session,
+                late.home,
+                fence::Need::Write,
+            )
+            .is_err()
+        {
+            // The mounted subdirectory is removed, or lies in another machine's volume.
             late.home = late.below.unwrap_or(InodeId::ROOT);
         }
         let late = &late;
@@ -253,12 +263,14 @@ impl Leader {
 /// Whether a refusal says nothing about the changes, so that the client must send them again.
 fn is_passing(error: &FsError) -> bool {
     use FsError::{
-        BlockSealed, Damaged, NotLeader, NotYourBlock, SessionEnded, SyncFirst, Unavailable,
+        BlockSealed, Damaged, Forfeited, NotLeader, NotYourBlock, SessionEnded, SyncFirst,
+        Unavailable,
     };
     matches!(
         error,
         BlockSealed { .. }
             | Damaged(_)
+            | Forfeited(_)
             | NotLeader { .. }
             | NotYourBlock(_)
             | SessionEnded(_)

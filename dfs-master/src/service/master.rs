@@ -1,7 +1,7 @@
 //! The master's RPC service for clients: sessions, events, metadata reads and changes.
 
 use super::{caller::MasterService, preload::HOLDINGS_MAX};
-use crate::{leader_base::MACHINES_LEVEL, minions::limits, sessions::locks};
+use crate::{leader_base::MACHINES_LEVEL, minions::limits, sessions::locks, volumes};
 use bytes::Bytes;
 use dfs_host::task;
 use dfs_meta::{
@@ -29,6 +29,7 @@ use dfs_proto::{
         watch::{Notices, Watch},
     },
     view::{Cookie, Layout, Listing, Permissions, Space, View},
+    volume::{Tenure, VolumeCall},
 };
 use std::time::Duration;
 use tarpc::context::Context;
@@ -427,7 +428,8 @@ impl Master for MasterService {
             // The tables have the free space of earlier registrations.
             self.leader.minions.await_registrations().await;
         }
-        let answer = self.leader.space.grant_space(session, &request)?;
+        let answer = self.leader.space.grant_space(session, &request);
+        let answer = answer.inspect_err(|error| self.leader.space.note_refusal(error))?;
         // A grant reveals no log entry that a power cut could take back.
         Ok(Logged {
             index: 0,
@@ -548,6 +550,18 @@ impl Master for MasterService {
             }
         }
         Ok(())
+    }
+
+    async fn volume(
+        self,
+        _: Context,
+        session: SessionId,
+        call: VolumeCall,
+    ) -> Result<Logged<Vec<Tenure>>, FsError> {
+        self.check(session).await?;
+        let leader = self.leader.clone();
+        let serving = task::spawn(async move { volumes::serve(&leader, session, call).await });
+        Ok(self.with_position(serving.await.map_err(unfinished)??))
     }
 
     async fn test_lock(

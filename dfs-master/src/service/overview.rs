@@ -6,6 +6,7 @@ use crate::{
     machines::{self, duties, mounts},
     repair::{Replicated, cold, policies},
     snapshots::{offsite, pins, requests},
+    volumes,
 };
 use dfs_host::report::{disk_drain_note, minion_drain_note, reach_alarm};
 use dfs_proto::{
@@ -155,6 +156,7 @@ impl AdminService {
         fleet
             .notes
             .extend(mounts.iter().filter_map(mounts::outdated));
+        fleet.notes.extend(volumes::findings(leader)?.1);
         Ok(Condition {
             status,
             fleet,
@@ -220,6 +222,7 @@ impl AdminService {
         }
         all.extend(cold::status::alarms(&leader.repair));
         all.extend(leader.conflicts_alarm());
+        all.extend(volumes::findings(leader)?.0);
         all.extend(requests::alarm(&leader.snapshots)?);
         all.extend(pins::alarm(&leader.snapshots, &leader.statfs(None)?)?);
         all.extend(offsite::alarms(&leader.snapshots)?);

@@ -8,6 +8,7 @@ use dfs_meta::{
         rows::InodeRow,
         txn::{Rows, View},
     },
+    volumes::fence::{self, Need},
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
@@ -33,7 +34,10 @@ impl MasterService {
         let (leader, now) = (&self.leader, self.leader.now());
         let is_settled = leader.may_acquire(session, false, None)?;
         let ended = leader.sessions.ended_holders();
-        let lease = |inode| {
+        let lease = |view: &View, inode| {
+            if fence::check(view, session, inode, Need::Read).is_err() {
+                return false;
+            }
             let mut leases = leader.sessions.leases.lock();
             leases.drop_ended(inode, &ended);
             is_settled
@@ -42,9 +46,10 @@ impl MasterService {
         };
         self.reveal(
             session,
-            leader
-                .reader
-                .lent(|view| list(view, request, lease), |_| true),
+            leader.reader.lent(
+                |view| list(view, request, |inode| lease(view, inode)),
+                |_| true,
+            ),
         )
     }
 }

@@ -19,6 +19,8 @@ use dfs_proto::{
     id::{InodeId, SessionId},
     session::Event,
 };
+use std::time::Duration;
+use tokio::time::timeout;
 
 impl Sessions {
     /// Refuses a lapsed session, whose client must first learn that its caches are void.
@@ -78,6 +80,38 @@ impl Sessions {
         // The event ends the poll of a client that has just returned.
         table.send_event(session, Event::LockContended(file));
         Ok(true)
+    }
+
+    /// Whether a session is alive. Returns once it has processed an event about `volume`, or has been silent for
+    /// the time of a takeover. A renewal alone is no proof, because the end of a pending poll counts as one.
+    pub(crate) async fn answers(&self, session: SessionId, volume: InodeId) -> bool {
+        let event = Event::LockContended(volume);
+        let Some(number) = self.table.lock().send_event(session, event) else {
+            return false;
+        };
+        let (timing, asked) = (self.timing(), self.now());
+        loop {
+            let (silence, heard) = {
+                let table = self.table.lock();
+                (
+                    table.silence(session, self.now()),
+                    table.watch_heard(session),
+                )
+            };
+            let (Some(silence), Some(mut heard)) = (silence, heard) else {
+                return false;
+            };
+            // A session that renews for so long is busy with an earlier recall.
+            if *heard.borrow_and_update() >= number
+                || self.now() > asked + timing.lease + timing.takeover()
+            {
+                return true;
+            }
+            match timing.takeover().saturating_sub(silence) {
+                Duration::ZERO => return false,
+                left => drop(timeout(left, heard.changed()).await),
+            }
+        }
     }
 
     fn holds_any(&self, session: SessionId, files: &[InodeId]) -> bool {

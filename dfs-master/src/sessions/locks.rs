@@ -9,7 +9,11 @@ use super::{
     state::Sessions,
     table::Heard,
 };
-use dfs_meta::{locks, namespace::outbox};
+use dfs_meta::{
+    locks,
+    namespace::outbox,
+    volumes::fence::{self, Need},
+};
 use dfs_proto::{
     change::{Change, Logged},
     error::FsError,
@@ -283,7 +287,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Takes a file's locks from the dormant sessions that conflict with a request.
+    /// Takes a file's locks from the sessions that conflict with a request, and are dormant or have lost its volume.
     async fn take_dormant_locks(
         &self,
         inode: InodeId,
@@ -294,7 +298,7 @@ impl Sessions {
             let session = lock.owner.session;
             if session != owner.session
                 && locks::in_the_way(&[lock], owner, wish).is_some()
-                && self.table.lock().is_dormant(session, self.now())
+                && self.has_forfeited(session, inode)
                 && !self.take_locks(session, inode).await?
             {
                 tracing::info!(%session, "another session needs a dormant session's lock: fenced");
@@ -302,6 +306,12 @@ impl Sessions {
             }
         }
         Ok(())
+    }
+
+    fn has_forfeited(&self, session: SessionId, inode: InodeId) -> bool {
+        let access = fence::check(&self.reader.view_tables(), session, inode, Need::Read);
+        matches!(access, Err(FsError::Fenced(_)))
+            || self.table.lock().is_dormant(session, self.now())
     }
 
     /// Returns those of `sessions`, except `session`, that hold a lock on the inode.

@@ -541,6 +541,11 @@ impl SessionTable {
         Some(sent)
     }
 
+    /// Returns a watch of the last acknowledged event, which closes when the session ends.
+    pub(super) fn watch_heard(&self, session: SessionId) -> Option<watch::Receiver<u64>> {
+        (self.session_table.get(&session)).map(|entry| entry.heard.subscribe())
+    }
+
     /// Returns a watch that changes with each new event, and closes when the session ends.
     pub fn watch(&self, session: SessionId) -> Option<watch::Receiver<u64>> {
         self.session_table

@@ -1,8 +1,9 @@
-//! Collects the unsent changes of a tree, for a walk of the tables that takes no leases.
+//! Collects the unsent changes of a tree, for a walk of the tables that takes no leases, or for a new owner.
 
 use super::{leases::NO_SESSION, state::Sessions};
 use dfs_meta::{
     history::index,
+    quota::account,
     reader::Reader,
     tables::{ancestors::ancestors, rows::InodeRow, txn::Rows},
 };
@@ -34,6 +35,25 @@ impl Sessions {
         });
         self.share(NO_SESSION, &inside.await?).await;
         Ok(undrained)
+    }
+
+    /// Makes all sessions but one commit and return their write leases below the quota of a directory.
+    pub(crate) async fn share_quota(&self, spared: SessionId, top: InodeId) -> Result<(), FsError> {
+        self.all_are_confirmed_beside(spared).await;
+        // The deferred changes of a directory bring new inodes with leases of their own.
+        for _ in 0..2 {
+            let written = BTreeSet::from_iter(self.leases.lock().all_written());
+            let inside = self.scan(move |reader| {
+                let (view, mut inside) = (reader.view_tables(), Vec::new());
+                for (inode, _) in written.into_iter().filter(|(_, writer)| *writer != spared) {
+                    let quota = view.row::<InodeRow>(inode)?.and_then(|row| row.quota);
+                    inside.extend(account::is_within(&view, quota, top)?.then_some(inode));
+                }
+                Ok(inside)
+            });
+            self.share(spared, &inside.await?).await;
+        }
+        Ok(())
     }
 }
 

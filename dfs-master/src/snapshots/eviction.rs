@@ -10,6 +10,7 @@ use super::{
 };
 use crate::space::{Tier, total_and_free, writable};
 use dfs_meta::{
+    command::{Act, VolumeChange},
     history::space::{
         self, Floor, Held, Need, SpaceChange, Survey, USEFUL_BYTES_MIN, for_quota, for_space,
     },
@@ -18,13 +19,17 @@ use dfs_meta::{
         rows::{IndexRow, QuotaRow},
         txn::Rows,
     },
+    volumes,
 };
 use dfs_proto::{
     error::FsError,
     id::{BlockId, InodeId},
     service::EvictionCause,
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The files in one command.
 const FILES_AT_ONCE: usize = 512;
@@ -150,30 +155,33 @@ impl Evictor {
             EvictionCause::Space,
             self.for_space(snapshots, surveyed).await?,
         );
+        let mut wanted = need(snapshots)?.step(snapshots.evictable());
         if surveyed.outside.is_none() {
             (self.decided, self.needs_survey) = (surveyed.began, false);
-            if let Some((quota, chosen)) = self.for_quota(snapshots, &surveyed.survey).await? {
-                (cause, files) = (EvictionCause::Quota(quota), chosen);
+            if let Some((quota, excess, chosen)) =
+                self.for_quota(snapshots, &surveyed.survey).await?
+            {
+                (cause, wanted, files) = (EvictionCause::Quota(quota), excess, chosen);
             }
         }
         let Some(largest) = files.first().map(|held| held.file) else {
             return Ok(());
         };
-        let bytes = files.iter().map(|held| held.bytes).sum();
+        let (files, bytes) = drop_instants(snapshots, &surveyed.survey, files, wanted).await?;
         snapshots
             .record_eviction(cause, largest, files.len() as u64, bytes)
             .await?;
-        self.evicting = files.iter().map(|held| held.file).collect();
+        self.evicting = files;
         self.surveyor.note_eviction();
         Ok(())
     }
 
-    /// Finds a quota whose old contents exceed their bound. The next survey lists its files.
+    /// Finds a quota whose old contents exceed their bound, and that excess. The next survey lists its files.
     async fn for_quota(
         &mut self,
         snapshots: &SnapshotState,
         survey: &Survey,
-    ) -> Result<Option<(InodeId, Vec<Held>)>, FsError> {
+    ) -> Result<Option<(InodeId, u64, Vec<Held>)>, FsError> {
         self.watched = None;
         let floor = floor(snapshots)?;
         let quotas = Vec::from_iter(survey.quotas.keys().copied());
@@ -188,7 +196,7 @@ impl Evictor {
                 self.watched = Some(*quota);
                 self.needs_survey = self.watched != survey.watched || !files.is_empty();
                 if !files.is_empty() {
-                    return Ok(Some((*quota, files)));
+                    return Ok(Some((*quota, excess, files)));
                 }
             }
         }
@@ -275,6 +283,48 @@ impl Evictor {
             .map(|(bytes, _)| u64::from(*bytes))
             .sum())
     }
+}
+
+/// Drops the oldest instants of each volume that has some of the `chosen` files, for as many bytes as those
+/// have, but at most the `wanted` ones (V8). Returns the files to evict, and their size.
+async fn drop_instants(
+    snapshots: &SnapshotState,
+    survey: &Survey,
+    chosen: Vec<Held>,
+    wanted: u64,
+) -> Result<(Vec<InodeId>, u64), FsError> {
+    let mut files = Vec::from_iter(chosen.iter().map(|held| held.file));
+    let by_volume = snapshots.scan(move |reader| {
+        let (view, mut sums) = (reader.view_tables(), BTreeMap::new());
+        for held in chosen {
+            let quota = space::last_row(&view, held.file)?.and_then(|row| row.quota);
+            let volume = volumes::rows::above(&view, quota)?
+                .first()
+                .map(|(volume, _)| *volume);
+            *sums.entry(volume).or_insert(0) += held.bytes;
+        }
+        Ok(sums)
+    });
+    let mut total = 0;
+    for (volume, bytes) in by_volume.await? {
+        let Some((volume, instants)) = volume.and_then(|one| survey.volumes.get_key_value(&one))
+        else {
+            total += bytes;
+            continue;
+        };
+        let (first, freed) = instants.cut(bytes.min(wanted).max(1));
+        snapshots
+            .act(Act::Volume(*volume, VolumeChange::DropBefore(first)))
+            .await?;
+        let listed = BTreeSet::from_iter(files.iter().copied());
+        files.extend(
+            instants
+                .files_before(first)
+                .filter(|file| !listed.contains(file)),
+        );
+        total += freed;
+    }
+    Ok((files, total))
 }
 
 fn note_advance(snapshots: &SnapshotState) {

@@ -74,6 +74,13 @@ impl SpaceState {
         })
     }
 
+    /// Records that a quota has refused bytes. Its use alone may never reach the limit.
+    pub(crate) fn note_refusal(&self, error: &FsError) {
+        if let FsError::QuotaOfBytes { directory, limit } = *error {
+            self.refusals.lock().insert(directory, (self.now(), limit));
+        }
+    }
+
     /// Hides the space that the masters need from minions that share their file systems, so that
     /// blocks run out before a master turns read-only.
     pub(crate) fn withhold_own_space(

@@ -34,6 +34,8 @@ pub struct SpaceState {
     pub(super) propagated: Mutex<u64>,
     /// For each quota, the sessions that may be deferring changes below it, with their last admission.
     pub(super) deferring: Mutex<BTreeMap<InodeId, BTreeMap<SessionId, Duration>>>,
+    /// The last refusal by each quota of bytes, with the limit at that time.
+    pub(crate) refusals: Mutex<BTreeMap<InodeId, (Duration, u64)>>,
     /// The reserve of the master's disk.
     pub reserve: Mutex<Reserve>,
 }
@@ -58,6 +60,7 @@ impl SpaceState {
         }
         Ok(SpaceState {
             leadership: Arc::clone(&minions.leadership),
+            refusals: Mutex::default(),
             trust: Arc::clone(&minions.trust),
             sessions: Arc::clone(&minions.sessions),
             minions: Arc::clone(minions),

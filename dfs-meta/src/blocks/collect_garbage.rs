@@ -161,13 +161,13 @@ pub fn drop_inode(
         if !trimming {
             txn.insert(inode, &TrimRow);
         }
-        return Ok(txn.expire_quota_rule(inode)?);
+        return Ok(txn.expire_rules(inode)?);
     }
     let everything = FileRange::of(0, u64::MAX);
     let removed = extents::remove(txn, inode, &mut row, everything)?;
     txn.delete::<InodeRow>(inode);
     if row.is_directory() {
-        txn.expire_quota_rule(inode)?;
+        txn.expire_rules(inode)?;
     }
     note_unused(txn, now, extents::blocks_of(&removed))?;
     Ok(())

@@ -12,10 +12,11 @@ use crate::{
     tables::{
         key::{Key, all},
         past::Past,
-        rows::{Body, ExtentRow, InlineRow, InodeRow, Running, UndoRow, XattrRow},
+        rows::{Body, ExtentRow, InlineRow, InodeRow, Running, UndoRow, VolumeRow, XattrRow},
         txn::{Rows, Txn},
         version::End,
     },
+    volumes,
 };
 use dfs_proto::{
     attr::{AclKind, FileKind},
@@ -214,6 +215,39 @@ fn adopt(
     Ok(())
 }
 
+/// Whether an undo of a larger tree has reached a volume with an owner. Old logs would damage its database.
+fn enters_owned_volume(
+    txn: &Txn<'_>,
+    request: &UndoRequest,
+    parent: &InodeRow,
+) -> Result<bool, FsError> {
+    for (volume, row) in volumes::rows::above(txn, parent.quota)? {
+        let subject = txn.row::<InodeRow>(request.subject.directory)?;
+        let subject = subject.and_then(|subject| subject.quota);
+        if row.is_held && !quota::account::is_within(txn, subject, volume)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Makes a restored directory a volume without an owner, if its `source` was one.
+fn restore_volume(
+    txn: &mut Txn<'_>,
+    source: InodeId,
+    (inode, row): (InodeId, &mut InodeRow),
+) -> Result<(), FsError> {
+    let Some(VolumeRow { is_shared, .. }) = txn.row(source)? else {
+        return Ok(());
+    };
+    if row.quota != Some(inode) {
+        quota::set::mark(txn, (inode, row))?;
+    }
+    let new = volumes::rows::new(txn)?;
+    txn.put(inode, &VolumeRow { is_shared, ..new });
+    Ok(())
+}
+
 /// Adds the name, and a new inode without extents. Returns `false` if a concurrent change prevents it.
 fn name(
     txn: &mut Txn<'_>,
@@ -226,7 +260,9 @@ fn name(
     let Some(mut above) = linked(one.parent)? else {
         return Ok(false);
     };
-    if directory::entry(txn, one.parent, &one.name)?.is_some() {
+    if directory::entry(txn, one.parent, &one.name)?.is_some()
+        || enters_owned_volume(txn, request, &above)?
+    {
         return Ok(false);
     }
     let row = match (one.source, linked(one.inode)?) {
@@ -317,6 +353,9 @@ fn copy(
     xattr::charge_new(txn, one.inode, &row, growth(request))?;
     if row.is_directory() {
         quota::defaults::restore(txn, (request, source.inode), (one.inode, &mut row))?;
+        if request.new_name.is_none() {
+            restore_volume(txn, source.inode, (one.inode, &mut row))?;
+        }
     }
     space::count(txn, |totals| {
         totals.inodes += 1;

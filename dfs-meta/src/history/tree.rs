@@ -6,9 +6,10 @@ use crate::tables::{
     past::{Past, versions},
     row,
     rows::{DirentRow, HistoryRow, InodeRow, Snapshot, TrashRow},
-    txn::{Read, Rows},
+    txn::Rows,
     version::{End, Version},
 };
+use crate::volumes::rows::is_dropped;
 use dfs_proto::{change::Remover, id::InodeId, name::Name, time::Timestamp};
 use std::{
     cmp::Ordering,
@@ -130,12 +131,15 @@ pub(super) fn name_of(key: Key<'_>) -> Result<Name, Damage> {
     Name::new(name).map_err(|error| Damage::Contradiction(error.to_string()))
 }
 
-/// An inode, if it has a name in the snapshot.
+/// An inode, if it has a name in the snapshot, and that snapshot has not lost its volume (V8).
 pub(super) fn linked(
-    past: &Past<'_, impl Read>,
+    past: &Past<'_, impl Rows>,
     inode: InodeId,
 ) -> Result<Option<InodeRow>, Damage> {
-    Ok(past.row::<InodeRow>(inode)?.filter(|row| row.links > 0))
+    let row = past.row::<InodeRow>(inode)?.filter(|row| row.links > 0);
+    let quota = row.as_ref().and_then(|row| row.quota);
+    let is_dropped = past.snapshot != NOW && is_dropped(past.read, quota, past.snapshot)?;
+    Ok(row.filter(|_| !is_dropped))
 }
 
 /// The inode that has a name now.

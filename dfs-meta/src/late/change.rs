@@ -10,6 +10,7 @@ use crate::{
         rows::{OpenRow, OutboxRow, SessionRow},
         txn::{Rows, Txn},
     },
+    volumes::fence,
 };
 use dfs_proto::{
     change::Change,
@@ -96,6 +97,7 @@ fn prefix(
     late: &Late,
     outbox: &mut OutboxRow,
 ) -> Result<(), FsError> {
+    fence::admit_late(txn, session, late)?;
     let (mut checked, mut opened) = (BTreeSet::new(), Vec::new());
     for step in check::applicable(txn, session, late)? {
         // A later step may write a file that this one removes.

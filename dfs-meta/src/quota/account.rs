@@ -31,7 +31,7 @@ pub fn is_within(read: &impl Rows, quota: Option<InodeId>, outer: InodeId) -> Re
 }
 
 /// Returns the intact part of a quota chain, and the missing or repeated quota that breaks it.
-pub(super) fn upwards(
+pub(crate) fn upwards(
     read: &impl Rows,
     quota: Option<InodeId>,
 ) -> Result<(Vec<InodeId>, Option<InodeId>), Damage> {

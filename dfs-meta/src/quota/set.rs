@@ -6,7 +6,7 @@ use super::{
 };
 use crate::tables::{
     damage::Damage,
-    rows::{InodeRow, QuotaRow},
+    rows::{InodeRow, QuotaRow, VolumeRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{error::FsError, id::InodeId, view::Limits};
@@ -76,6 +76,13 @@ pub fn remove(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     shift.book(txn, Growth::Counted)
 }
 
+/// Gives a new directory a quota without limits. The caller writes its row.
+pub fn mark(txn: &mut Txn<'_>, directory: (InodeId, &mut InodeRow)) -> Result<(), FsError> {
+    let mut shift = Shift::default();
+    attach(txn, &mut shift, directory, Limits::default())?;
+    shift.book(txn, Growth::Counted)
+}
+
 /// Gives a quota to a directory without one. The caller writes its row and books the shift.
 ///
 /// Returns `false` and changes nothing while the directory still counts below its own previous quota.
@@ -100,14 +107,17 @@ pub(super) fn attach(
     Ok(true)
 }
 
-/// The reverse of [`attach`].
+/// The reverse of [`attach`]. A volume only loses its limits, because its quota marks its inodes.
 pub(super) fn detach(
     txn: &mut Txn<'_>,
     shift: &mut Shift,
     (directory, row): (InodeId, &mut InodeRow),
     mut quota: QuotaRow,
 ) -> Result<(), Damage> {
-    (quota.limits, quota.removed) = (Limits::default(), true);
+    (quota.limits, quota.removed) = (Limits::default(), !txn.has::<VolumeRow>(directory)?);
     txn.put(directory, &quota);
-    count::recount(txn, shift, (directory, row), quota.above)
+    match quota.removed {
+        true => count::recount(txn, shift, (directory, row), quota.above),
+        false => Ok(()),
+    }
 }

@@ -156,6 +156,8 @@ pub enum Key<'a> {
     Quota(InodeId),
     /// `q directory`: a directory's default quota, and the origin of its own.
     QuotaRule(InodeId),
+    /// `u directory`: a volume, with its present and former owners.
+    Volume(InodeId),
     /// `w inode`: the bytes that an inode's extended attributes add to its quota.
     Charge(InodeId),
     /// `Z inode`: an inode whose entries or blocks await quota or policy propagation.
@@ -390,6 +392,7 @@ impl Key<'_> {
             Key::Trim(inode) => of(b'T').u64(inode.0),
             Key::Quota(directory) => of(b'Q').u64(directory.0),
             Key::QuotaRule(directory) => of(b'q').u64(directory.0),
+            Key::Volume(directory) => of(b'u').u64(directory.0),
             Key::Charge(inode) => of(b'w').u64(inode.0),
             Key::Uncounted(inode) => of(b'Z').u64(inode.0),
             Key::Policy(directory) => of(b'P').u64(directory.0),
@@ -461,6 +464,7 @@ impl Key<'_> {
             b'T' => parts.u64().map(|inode| Key::Trim(InodeId(inode))),
             b'Q' => parts.u64().map(|inode| Key::Quota(InodeId(inode))),
             b'q' => parts.u64().map(|inode| Key::QuotaRule(InodeId(inode))),
+            b'u' => parts.u64().map(|inode| Key::Volume(InodeId(inode))),
             b'w' => parts.u64().map(|inode| Key::Charge(InodeId(inode))),
             b'Z' => parts.u64().map(|inode| Key::Uncounted(InodeId(inode))),
             b'P' => parts.u64().map(|inode| Key::Policy(InodeId(inode))),

@@ -40,8 +40,10 @@ impl Level {
     pub const TRASHING_RENAME: Level = Level(14);
     /// A create can depend on a batch that is in flight.
     pub const FOLLOWING: Level = Level(14);
+    /// Volumes have owners.
+    pub const VOLUMES: Level = Level(15);
     /// The level of this build.
-    pub const LATEST: Level = Level(14);
+    pub const LATEST: Level = Level(15);
 }
 
 row!(Level, "format level", (): () => Key::Counter(Counter::Level));

@@ -46,7 +46,7 @@ impl Alarm {
     /// Replaces a private text. The alarm stays, so that all callers get the same verdict.
     pub(super) fn conceal(&mut self) {
         if self.label.is_private {
-            self.what = "An alarm concerns a mount.".to_owned();
+            self.what = "An alarm concerns a mount or a volume.".to_owned();
             self.remedy = "Run `sudo dfs status` on a master's machine.".to_owned();
             self.label.subject.clear();
         }

@@ -13,6 +13,7 @@ use crate::{
     id::MinionId,
     minion::DiskNote,
     time::Timestamp,
+    volume::VolumeStatus,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
@@ -112,6 +113,8 @@ facts! {
     Administrator Detail Events => events: Vec<ClusterEvent>;
     /// The frames that [`Wanted::charts`] selects, in the order of their steps.
     Administrator Detail Charts => charts: Vec<Frame>;
+    /// The volumes of containers, ordered by path.
+    Client Detail Volumes => volumes: Vec<VolumeStatus>;
 }
 
 named! {
@@ -217,6 +220,10 @@ impl Facts {
     /// Removes the names of files and users, for a page without a login.
     pub fn conceal_names(&mut self) {
         (self.evictions, self.users) = (None, None);
+        self.volumes
+            .iter_mut()
+            .flatten()
+            .for_each(|one| one.path.clear());
         self.quotas
             .iter_mut()
             .flatten()

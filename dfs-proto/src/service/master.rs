@@ -20,6 +20,7 @@ use crate::{
         watch::{Notices, Watch},
     },
     view::{Cookie, Layout, Listing, Permissions, Space, View},
+    volume::{Tenure, VolumeCall},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -269,4 +270,7 @@ pub trait Master {
     ///
     /// [`BRIEF_LEASE`]: crate::timing::BRIEF_LEASE
     async fn brief_events(session: SessionId, after: u64, seen: u64) -> Result<Events, FsError>;
+
+    /// Inspects or changes the ownership of a volume. A claim may wait for its owner. Needs revision 20.
+    async fn volume(session: SessionId, call: VolumeCall) -> Result<Logged<Vec<Tenure>>, FsError>;
 }

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
-const REVISION: u8 = 19;
+const REVISION: u8 = 20;
 /// The first revision with the services and calls for several masters.
 pub const GROUP_REVISION: u8 = 2;
 /// The first revision with acquisitions.
@@ -84,6 +84,8 @@ pub const AHEAD_REVISION: u8 = 18;
 pub const FACTS_REVISION: u8 = 19;
 /// The first revision with brief sessions.
 pub const BRIEF_REVISION: u8 = 19;
+/// The first revision with the owners of volumes.
+pub const VOLUMES_REVISION: u8 = 20;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

@@ -28,6 +28,7 @@ mod run;
 mod scenarios;
 mod shared;
 mod survey;
+mod tenants;
 mod world;
 mod years;
 
@@ -60,6 +61,9 @@ const LOGGED: &str = "info,sim=debug,dfs_master=debug,dfs_minion=debug,dfs_clien
 /// The value of `DFS_SCENARIO` for a run with random faults.
 const STORM: &str = "";
 
+/// The value of `DFS_SCENARIO` for a storm with a volume.
+const TAKEOVERS: &str = "takeovers";
+
 /// The value of `DFS_SCENARIO` for an ageing cluster, before its number of periods.
 const YEARS: &str = "years-";
 
@@ -69,13 +73,15 @@ fn masters(seed: u64) -> usize {
     usize::try_from(count).expect("is small")
 }
 
-/// Seeds 3 and 4 of every four work in one shared tree, and seeds 6 and 13 of every sixteen have only
-/// slow links. `DFS_SHARED` and `DFS_SLOW` override that with 0 or 1.
-fn kind(seed: u64) -> Kind {
+/// Seeds 3 and 4 of every four work in one shared tree. Of every sixteen, 6 and 13 have only slow links, and 9 and
+/// 10 a volume. `DFS_SHARED` and `DFS_SLOW` override that with 0 or 1, and the scenario [`TAKEOVERS`] does.
+fn kind(seed: u64, scenario: &str) -> Kind {
     let chosen = ["DFS_SLOW", "DFS_SHARED"].map(from_environment);
     match chosen {
+        _ if scenario == TAKEOVERS => Kind::Volume,
         [Some(1..), _] => Kind::Slow,
         [_, Some(1..)] => Kind::Shared,
+        [None, None] if matches!(seed % 16, 9 | 10) => Kind::Volume,
         [None, _] if matches!(seed % 16, 6 | 13) => Kind::Slow,
         [_, None] if matches!(seed % 4, 0 | 3) => Kind::Shared,
         _ => Kind::Separate,
@@ -84,9 +90,13 @@ fn kind(seed: u64) -> Kind {
 
 /// The command that repeats a run.
 fn repeat(seed: u64, scenario: &str) -> String {
-    let [shared, slow] = [Kind::Shared, Kind::Slow].map(|one| u8::from(kind(seed) == one));
+    let chosen = kind(seed, scenario);
+    let [shared, slow] = [Kind::Shared, Kind::Slow].map(|one| u8::from(chosen == one));
     let masters = masters(seed);
     let kind = match scenario {
+        STORM | TAKEOVERS if chosen == Kind::Volume => {
+            format!("DFS_MASTERS={masters} DFS_SCENARIO={TAKEOVERS}")
+        }
         STORM => format!("DFS_MASTERS={masters} DFS_SHARED={shared} DFS_SLOW={slow}"),
         name => format!("DFS_SCENARIO={name}"),
     };
@@ -176,7 +186,8 @@ fn one_seed() {
         .strip_prefix(YEARS)
         .map(|n| n.parse().expect("a number"));
     let loss = losses::named(&scenario);
-    let steps = (scenario != STORM && periods.is_none() && loss.is_none())
+    let kind = kind(seed, &scenario);
+    let steps = (![STORM, TAKEOVERS].contains(&&*scenario) && periods.is_none() && loss.is_none())
         .then(|| scenarios::named(&scenario));
     // Uses a fresh thread, which has not yet read the clock or drawn random bytes.
     let one = std::thread::Builder::new()
@@ -187,7 +198,7 @@ fn one_seed() {
             match (periods, loss) {
                 (Some(periods), _) => run_years(seed, periods),
                 (_, Some((loss, is_coded))) => run_loss(loss, is_coded),
-                _ => steps.map_or_else(|| run(seed, masters(seed), kind(seed)), run_directed),
+                _ => steps.map_or_else(|| run(seed, masters(seed), kind), run_directed),
             }
         });
     let report = one.expect("starts").join().expect("see the panic above");
@@ -212,6 +223,11 @@ fn the_same_seed_gives_the_same_run() {
     let (well, summary) = run_apart(2, STORM);
     assert!(well, "{summary}");
     assert_eq!(run_apart(2, STORM), (well, summary));
+}
+
+#[test]
+fn no_change_of_a_former_owner_reaches_a_volume() {
+    run_scenario(TAKEOVERS);
 }
 
 /// Two months, or in the long form half a year on ten seeds.

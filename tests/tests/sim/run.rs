@@ -14,7 +14,7 @@ use crate::{
     network::Simulated,
     progress,
     scenarios::Scenario,
-    shared,
+    shared, tenants,
     world::{Kind, Place, World},
     years,
 };
@@ -142,6 +142,7 @@ async fn live(world: Rc<World>, place: Place) -> turmoil::Result {
         Place::Master(_) | Place::Clone => masters::live(world, place).await,
         Place::Minion(number) => world.minion(number).await,
         Place::Client(number) if world.progress.is_on.get() => progress::live(world, number).await,
+        Place::Client(number) if world.has_volume => tenants::live(world, number).await,
         Place::Client(number) if world.is_shared => shared::live(world, number).await,
         Place::Client(number) => Client::live(world, number).await,
     }
@@ -379,7 +380,9 @@ async fn look(world: &Rc<World>) {
         }
     }
     let dfs = world.connect(world.clients() + 1).await;
-    if world.is_shared {
+    if world.has_volume {
+        tenants::check(world, &dfs).await;
+    } else if world.is_shared {
         shared::check(world, &dfs).await;
     } else {
         promises::check(world, &dfs).await;

@@ -9,6 +9,7 @@ use crate::{
     names::Names,
     progress::Progress,
     shared::Model,
+    tenants::Tenancy,
 };
 use dfs_client::{
     CacheHolder, Dfs, Error, HandoverError, Journal, NoCache, OpenFile, Resumed, Settings,
@@ -47,6 +48,8 @@ pub(crate) enum Kind {
     Separate,
     /// The clients work in one tree.
     Shared,
+    /// The clients take one volume from each other, under the faults of `Shared`.
+    Volume,
     /// Like `Separate`, with larger transfers. The clients' links are slow, and nothing fails.
     Slow,
 }
@@ -183,6 +186,9 @@ pub(crate) struct World {
     /// Whether slow links are the only fault, so that no call may fail.
     pub(crate) is_slow: bool,
     shared: RefCell<Model>,
+    /// Whether the shared tree is a volume.
+    pub(crate) has_volume: bool,
+    tenancy: RefCell<Tenancy>,
     /// The masters.
     pub(crate) masters: Masters,
     book: RefCell<Book>,
@@ -200,7 +206,7 @@ pub(crate) struct World {
 impl World {
     /// Creates the machines with empty disks.
     pub(crate) fn new(masters: usize, minions: usize, kind: Kind) -> Rc<World> {
-        let is_shared = kind == Kind::Shared;
+        let is_shared = matches!(kind, Kind::Shared | Kind::Volume);
         let clients = if is_shared { 3 } else { 2 };
         let places = (1..=masters)
             .map(Place::Master)
@@ -217,6 +223,8 @@ impl World {
             is_slow: kind == Kind::Slow,
             is_shared,
             shared: RefCell::default(),
+            has_volume: kind == Kind::Volume,
+            tenancy: RefCell::default(),
             masters: Masters::new(masters),
             book: RefCell::default(),
             names: (0..clients).map(|_| RefCell::default()).collect(),
@@ -249,6 +257,11 @@ impl World {
     /// The oracles of the shared tree.
     pub(crate) fn shared(&self) -> RefMut<'_, Model> {
         self.shared.borrow_mut()
+    }
+
+    /// The oracle of the volume.
+    pub(crate) fn tenancy(&self) -> RefMut<'_, Tenancy> {
+        self.tenancy.borrow_mut()
     }
 
     /// Whether a power cut or another client may have caused a client's work to be set aside.

@@ -74,6 +74,7 @@ impl Reply<'_> {
                 PastAnswer::Page(..) | PastAnswer::View(_) | PastAnswer::Bytes(_) => {}
             }),
             To::Hold(result) => self.logged(result, |_| {}),
+            To::Volume(result) => self.logged(result, |_| {}),
             To::Pin(result) => self.logged(result, |()| {}),
             To::TestLock(result) => self.logged(result, |_| {}),
             To::OpenSession(Err(error))

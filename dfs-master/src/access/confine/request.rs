@@ -2,12 +2,13 @@
 
 use super::{bounds::Bounds, reply::Reply, squash::Need};
 use crate::leader::Leader;
+use dfs_meta::{tables::rows::Holder, volumes::fence};
 use dfs_proto::session::late::OutboxChange;
 use dfs_proto::{
     activity::{ActivityReport, DIRECTORIES_MAX},
     change::{Change, Ticket},
     error::FsError,
-    id::InodeId,
+    id::{InodeId, SessionId},
     service::{MasterRequest, Rights},
     session::{
         acquire::{Acquisition, Intent, REVALIDATED_MAX},
@@ -15,6 +16,7 @@ use dfs_proto::{
         space::SpaceRequest,
         watch::{ADDED_MAX, Watch},
     },
+    volume::{Standing, VolumeCall},
 };
 
 /// Bad replicas that count in one report; a mount sends no more.
@@ -86,6 +88,9 @@ impl Bounds<'_> {
                 self.inward(&mut request.base);
                 return super::admin::limit(self, &mut request.asker).map(|()| None);
             }
+            Call::Volume { session, call } => {
+                return self.admit_volume(*session, *call).map(|()| None);
+            }
             Call::Survey { request, .. } => return Ok(self.admit_survey(request)),
             Call::Watch { request, .. } => return Ok(self.admit_watch(request)),
             Call::Late { session, late } => return self.admit_late(*session, late).map(|()| None),
@@ -125,6 +130,26 @@ impl Bounds<'_> {
         };
         self.admit(inode, need)?;
         Ok(Some(*inode))
+    }
+
+    /// Only root may use volumes, and only those inside the subtree. A lost one may have been removed.
+    fn admit_volume(self, session: SessionId, call: VolumeCall) -> Result<(), FsError> {
+        self.check_writable()?;
+        let (mut volume, view) = match call {
+            _ if self.rights.squash => {
+                return Err(FsError::Denied("this identity squashes root".to_owned()));
+            }
+            VolumeCall::List(_) => return Ok(()),
+            VolumeCall::Inspect(volume)
+            | VolumeCall::Define(volume, _)
+            | VolumeCall::Claim(volume, _)
+            | VolumeCall::Release(volume)
+            | VolumeCall::Surrender(volume) => (volume, self.leader.reader.view_tables()),
+        };
+        match fence::tenure(&view, &Holder::of(&view, session)?, volume)?.standing {
+            Standing::Owned | Standing::Lost => Ok(()),
+            _ => self.admit(&mut volume, Need::Own),
+        }
     }
 
     fn admit_poll(self, activity: Option<&mut ActivityReport>) -> Option<InodeId> {

@@ -10,6 +10,7 @@ use crate::{
     },
     service::AdminService,
     trust::capability,
+    volumes,
 };
 use dfs_proto::service::{
     Admin, AdminRequest, AdminResponse, Clearance, Join, JoinRequest, JoinResponse, Trust,
@@ -150,6 +151,9 @@ impl Serve for Guarded<AdminService> {
                 Ok(confined) => confined,
                 Err(error) => return Ok(request.refuse(error)),
             };
+        if let Err(error) = volumes::admit_undo(&guard.leader, &guard.access, &request) {
+            return Ok(request.refuse(error));
+        }
         let inspected = match request {
             AdminRequest::Inspect { minion } => Some(minion),
             _ => None,

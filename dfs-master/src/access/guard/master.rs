@@ -9,6 +9,7 @@ use crate::{
     repair::losses,
     service::{MasterService, preloaded},
     trust::capability,
+    volumes,
 };
 use dfs_host::monitor::Operation;
 use dfs_proto::{
@@ -71,6 +72,11 @@ impl Serve for Guarded<MasterService> {
             Ok(confined) => confined,
             Err(error) => return Ok(request.refuse(error)),
         };
+        if let Some((session, _)) = call
+            && let Err(error) = volumes::admit(&guard.leader, session, &request)
+        {
+            return Ok(request.refuse(error));
+        }
         let _opening = match request {
             MasterRequest::OpenSession { .. } => match guard.make_room().await {
                 Ok(counting) => Some((counting, guard.shared.opening.read().await)),

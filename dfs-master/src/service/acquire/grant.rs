@@ -261,7 +261,7 @@ impl Reply<'_> {
     /// Describes and leases one inode. No entry is applied meanwhile.
     fn item(&mut self, view: &View, chosen: Chosen) -> Result<Option<Acquired>, FsError> {
         let (session, inode, now) = (self.session, chosen.inode, self.leader.now());
-        let Some(row) = walk::permitted(view, self.request, inode)? else {
+        let Some(row) = walk::permitted(view, (session, self.request), inode)? else {
             return Ok(None);
         };
         let open = view.row::<OpenRow>((session, inode))?;

@@ -4,7 +4,11 @@
 //! then pass between its acknowledgement and its next lease.
 
 use crate::leader::Leader;
-use dfs_meta::{namespace::lookup, tables::txn::View};
+use dfs_meta::{
+    namespace::lookup,
+    tables::txn::View,
+    volumes::fence::{self, Need},
+};
 use dfs_proto::{
     attr::Attr,
     change::Logged,
@@ -21,6 +25,7 @@ impl Leader {
     ) -> Result<Logged<Vec<Attr>>, FsError> {
         let lease = |view: &View| {
             let (mut files, now) = (existing(view, inodes)?, self.now());
+            files.retain(|attr| fence::check(view, session, attr.inode, Need::Read).is_ok());
             files.retain(|attr| (self.sessions.leases.lock()).try_grant(session, attr.inode, now));
             Ok(files)
         };

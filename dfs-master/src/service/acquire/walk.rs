@@ -12,6 +12,7 @@ use dfs_meta::{
         rows::{Body, InodeRow, OpenRow},
         txn::{Rows, View},
     },
+    volumes::fence::{self, Need},
 };
 use dfs_proto::{
     attr::FileKind,
@@ -67,10 +68,10 @@ pub(super) fn content_bytes(row: &InodeRow) -> Option<u64> {
     }
 }
 
-/// Loads an inode, if the client has all rights to it (T5).
+/// Loads an inode, if the client has all rights to it (T5, V5).
 pub(super) fn permitted(
     view: &View,
-    request: &Acquisition,
+    (session, request): (SessionId, &Acquisition),
     inode: InodeId,
 ) -> Result<Option<InodeRow>, FsError> {
     let Some(row) = view.row::<InodeRow>(inode)? else {
@@ -79,7 +80,12 @@ pub(super) fn permitted(
     let is_inside =
         request.root == InodeId::ROOT || account::is_within(view, row.quota, request.root)?;
     let is_squashed = request.squash && (row.uid == 0 || row.gid == 0);
-    Ok((is_inside && !is_squashed).then_some(row))
+    let need = match request.intent {
+        Intent::Read => Need::Read,
+        Intent::Change => Need::Write,
+    };
+    let is_open = fence::refusal(view, session, row.quota, need)?.is_none();
+    Ok((is_inside && !is_squashed && is_open).then_some(row))
 }
 
 /// Returns the inodes for a request. It includes retained ones only `with_retained`.
@@ -170,7 +176,9 @@ impl Walk<'_> {
         // The program may never get beyond its directory, so idle readers retain their leases there.
         self.since = Duration::ZERO;
         for above in self.ancestors()? {
-            if self.is_done() || permitted(&self.view, self.request, above)?.is_none() {
+            if self.is_done()
+                || permitted(&self.view, (self.session, self.request), above)?.is_none()
+            {
                 break;
             }
             self.consider(above, None, false)?;
@@ -200,7 +208,7 @@ impl Walk<'_> {
     /// A directory and its ancestors below the client's root.
     fn path(&self, directory: InodeId) -> Result<Vec<InodeId>, FsError> {
         let mut path = Vec::new();
-        let row = permitted(&self.view, self.request, directory)?;
+        let row = permitted(&self.view, (self.session, self.request), directory)?;
         if row.is_some_and(|row| row.is_directory() && row.links > 0) {
             ancestors(&self.view, directory, |at| {
                 let ends = at == self.request.root || path.len() > DEPTH_MAX as usize;
@@ -303,7 +311,7 @@ impl Walk<'_> {
         place: Option<(InodeId, Name)>,
         is_needed: bool,
     ) -> Result<bool, FsError> {
-        let row = permitted(&self.view, self.request, inode)?;
+        let row = permitted(&self.view, (self.session, self.request), inode)?;
         let Some(row) = row.filter(|row| row.links > 0 && self.seen.insert(inode)) else {
             return Ok(false);
         };

@@ -1,6 +1,9 @@
 //! Applies the logged changes about the space of old contents.
 
-use super::shed::Shed;
+use super::{
+    shed::{Shed, delete},
+    survey::last_row,
+};
 use crate::{
     blocks::collect_garbage::note_unused,
     history::pins,
@@ -14,6 +17,7 @@ use crate::{
         txn::{Rows, Txn},
         version::unstamped,
     },
+    volumes,
 };
 use dfs_proto::{error::FsError, id::InodeId, service::Eviction, time::Timestamp};
 use serde::{Deserialize, Serialize};
@@ -94,7 +98,7 @@ fn evict(txn: &mut Txn<'_>, now: Timestamp, files: &[InodeId]) -> Result<(), Dam
         let found = evictable(txn, *file, left)?;
         left = left.saturating_sub(found.len());
         for (of, until) in found {
-            let extent = txn.delete_version(Key::parse(&of)?, until)?;
+            let extent = delete(txn, Key::parse(&of)?, until)?;
             blocks.extend(extent.map(|extent| extent.block));
         }
         if left == 0 {
@@ -105,7 +109,8 @@ fn evict(txn: &mut Txn<'_>, now: Timestamp, files: &[InodeId]) -> Result<(), Dam
 }
 
 /// All versions of a file's inode, and of its other rows up to `limit`. The inode thus leaves each
-/// snapshot with or before its content (H2). The states of named snapshots and of a backup stay (H7).
+/// snapshot with or before its content (H2). The states of named snapshots and of a backup stay (H7),
+/// as do those of the instants that the file's volume retains (V8).
 fn evictable(
     read: &impl Rows,
     file: InodeId,
@@ -125,6 +130,8 @@ fn evictable(
         false => pins::row(read)?.of_names().collect(),
     };
     let (mut found, mut spared) = (Vec::new(), Vec::new());
+    let volumes = volumes::rows::above(read, last_row(read, file)?.and_then(|row| row.quota))?;
+    let retained_from = volumes.first().map(|(_, row)| row.dropped_before);
     for (prefix, limit) in [
         (inode, usize::MAX),
         (all::generations(file), limit),
@@ -137,7 +144,10 @@ fn evictable(
             }
             let key = Key::parse(of)?;
             let during = version.since..until;
-            if matches!(key, Key::Inode(_)) && !pins::within(&named, &during).is_empty() {
+            let is_retained = retained_from.is_some_and(|first| until > first);
+            if matches!(key, Key::Inode(_))
+                && (is_retained || !pins::within(&named, &during).is_empty())
+            {
                 spared.push((
                     during.clone(),
                     row::decode::<InodeRow>(of, version.row)?.generation,

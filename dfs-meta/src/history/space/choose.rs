@@ -61,6 +61,14 @@ impl Need {
         self.waited >= Some(SEAL_WAIT) && evictable.saturating_add(self.garbage) < USEFUL_BYTES_MIN
     }
 
+    /// The bytes that one eviction should free.
+    pub fn step(&self, held: u64) -> u64 {
+        match self.waited {
+            None => self.cushion(held),
+            Some(_) => STEP_BYTES_MIN.max(held / 10),
+        }
+    }
+
     /// The bytes to free ahead of need, so that old contents leave a tenth of their space to repairs.
     pub fn cushion(&self, held: u64) -> u64 {
         let lacking = (held.saturating_add(self.free) / 10).saturating_sub(self.free);
@@ -79,8 +87,8 @@ pub fn for_space(tally: &Tally, need: Need) -> Vec<Held> {
         Some(_) if held.saturating_add(need.garbage) < USEFUL_BYTES_MIN => 0,
         Some(waited) => {
             let churn = if waited < CHURN_WAIT { 0 } else { CHURN_BYTES };
-            let step = STEP_BYTES_MIN.max(held / 10);
-            step.saturating_sub(need.garbage.saturating_sub(churn))
+            need.step(held)
+                .saturating_sub(need.garbage.saturating_sub(churn))
         }
     };
     let mut chosen = largest(by_cause(tally, above_floor(tally, need.floor)), wanted);

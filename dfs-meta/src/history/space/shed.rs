@@ -13,10 +13,11 @@ use crate::{
         key::{EndingId, Key, KeyBytes, KeyRange, all},
         past::versions,
         row,
-        rows::{DirentRow, EndingRow, InodeRow},
+        rows::{DirentRow, EndingRow, ExtentRow, InodeRow},
         txn::{Read, Rows, Txn},
         version::{Version, unstamped},
     },
+    volumes,
 };
 use bytes::Bytes;
 use dfs_proto::{attr::AclKind, id::InodeId, time::Timestamp};
@@ -68,6 +69,21 @@ fn present(read: &impl Rows, inode: InodeId) -> Result<Option<InodeRow>, Damage>
 fn version_key(of: Key<'_>, until: u32) -> Bytes {
     let of = &of.bytes();
     Bytes::copy_from_slice(&Key::Version { of, until }.bytes())
+}
+
+/// Deletes a version before its expiry. A snapshot that loses a state of a volume's inode loses the whole
+/// volume, and so do all older ones (V8).
+pub(super) fn delete(
+    txn: &mut Txn<'_>,
+    of: Key<'_>,
+    until: u32,
+) -> Result<Option<ExtentRow>, Damage> {
+    let key = version_key(of, until);
+    if let (Key::Inode(_), Some(value)) = (of, txn.value(&key)?) {
+        let state: InodeRow = row::decode(&key, Version::decode(&key, value)?.row)?;
+        volumes::rows::drop_before(txn, state.quota, until)?;
+    }
+    txn.delete_version(of, until)
 }
 
 /// The snapshots of names, a backup, clones and undos, in ascending order (H5, H7, H9). Those of readers
@@ -221,6 +237,7 @@ impl Shed {
             if let (Key::Version { of, until }, Some(value)) = (Key::parse(key)?, value) {
                 let version = Version::decode(key, &value)?;
                 let state: InodeRow = row::decode(of, version.row)?;
+                volumes::rows::drop_before(txn, state.quota, until)?;
                 let row = &row::encode(
                     &InodeRow {
                         truncations: 1,
@@ -233,10 +250,7 @@ impl Shed {
         }
         for id in found {
             let key = Key::parse(id.of)?;
-            blocks.extend(
-                txn.delete_version(key, id.until)?
-                    .map(|extent| extent.block),
-            );
+            blocks.extend(delete(txn, key, id.until)?.map(|extent| extent.block));
             // A comparison finds a removal by the ending of its directory.
             if let Key::Inode(inode) = key
                 && present(txn, inode)?.is_none()

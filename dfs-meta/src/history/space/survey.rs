@@ -5,6 +5,7 @@
 //! as does one of a running backup.
 //! A coded byte counts by the space that it takes.
 
+use super::instants::Instants;
 use crate::{
     blocks::uses::{Use, uses},
     cold::{form, worth},
@@ -22,6 +23,7 @@ use crate::{
         txn::{Direction, Rows},
         version::Version,
     },
+    volumes,
 };
 use dfs_proto::{
     id::{BlockId, InodeId},
@@ -145,6 +147,10 @@ pub struct Survey {
     is_read: bool,
     /// The files below each quota. Only the tally of the `watched` quota lists its files.
     pub quotas: BTreeMap<InodeId, Tally>,
+    /// The old contents of each volume.
+    pub volumes: BTreeMap<InodeId, Instants>,
+    /// The lengths of the old extents of the file at the cursor, by their end, unless a name retains them.
+    lengths: BTreeMap<u32, u64>,
     /// The quota whose files are listed.
     pub watched: Option<InodeId>,
     /// The rows read so far.
@@ -238,7 +244,9 @@ impl Survey {
             self.is_read |= !pins::within(&self.pinned.1, &during).is_empty();
             let mut named = self.pinned.0[pins::within(&self.pinned.0, &during)].to_vec();
             named.dedup();
-            if !named.is_empty() {
+            if named.is_empty() {
+                *self.lengths.entry(until).or_default() += u64::from(extent.len);
+            } else {
                 visited += self.measure(read, extent.block)?;
                 let present = &self.shares[&extent.block].present;
                 let own = outside(present, (extent.block_offset, extent.block_end()));
@@ -324,6 +332,7 @@ impl Survey {
 
     fn finish_file(&mut self, read: &impl Rows) -> Result<(), Damage> {
         let is_read = std::mem::take(&mut self.is_read);
+        let lengths = std::mem::take(&mut self.lengths);
         let Some((held, _)) = self.current.take().filter(|(held, _)| held.bytes > 0) else {
             return Ok(());
         };
@@ -335,6 +344,12 @@ impl Survey {
             quota: nearest,
         };
         self.all.add(held, origin, self.listed);
+        if let Some((volume, _)) = volumes::rows::above(read, nearest)?.first() {
+            self.volumes
+                .entry(*volume)
+                .or_default()
+                .add(held.file, held.bytes, &lengths);
+        }
         if let Some(unread) = self.unread.as_mut().filter(|_| !is_read) {
             unread.add(held, origin, self.listed);
         }
@@ -368,7 +383,7 @@ fn removed_at(read: &impl Rows, file: InodeId) -> Result<Option<(Timestamp, u32)
 }
 
 /// The present row of an inode, or else its newest version.
-pub(super) fn last_row(read: &impl Rows, inode: InodeId) -> Result<Option<InodeRow>, Damage> {
+pub fn last_row(read: &impl Rows, inode: InodeId) -> Result<Option<InodeRow>, Damage> {
     let mut found = read.row(inode)?;
     if found.is_none() {
         let range = Key::Inode(inode).bytes().own_versions().prefix();

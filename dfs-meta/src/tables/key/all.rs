@@ -155,6 +155,10 @@ pub fn quotas() -> KeyBytes {
 pub fn quota_rules() -> KeyBytes {
     KeyBytes::of(b'q')
 }
+/// All volumes.
+pub fn volumes() -> KeyBytes {
+    KeyBytes::of(b'u')
+}
 /// All inodes that await quota or policy propagation.
 pub fn uncounted() -> KeyBytes {
     KeyBytes::of(b'Z')

@@ -19,6 +19,7 @@ mod reply;
 mod scattered;
 mod session;
 mod trust;
+mod volume;
 mod xattr;
 
 pub use backup::{BackupRow, RetainedRow};
@@ -51,6 +52,7 @@ pub use reply::{ProgressRow, Remembered, ReplyRow};
 pub use scattered::{ScatteredRow, Stretch, UnmarkedRow};
 pub use session::{AbandonedRow, OpenRow, SessionRow};
 pub use trust::{AuditRow, IdentityRow, LenientRow, RenewalRow, SecurityRow};
+pub use volume::{Former, Holder, VolumeRow};
 pub use xattr::XattrRow;
 
 /// Golden tests, which pin each row version's on-disk bytes.

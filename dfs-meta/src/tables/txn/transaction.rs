@@ -12,7 +12,7 @@ use crate::tables::{
     row::{self, Row},
     rows::{
         BoundedRow, Claim, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, HistoryRow, IndexRow,
-        InodeRow, LinkRow, Moment, QuotaRuleRow, TrashRow, UseRow,
+        InodeRow, LinkRow, Moment, QuotaRuleRow, TrashRow, UseRow, VolumeRow,
     },
     txn::{
         merge,
@@ -265,18 +265,23 @@ impl<'v> Txn<'v> {
         }
         self.apply(Key::Version { of, until }, Slot::Gone);
         if let Key::Inode(inode) = key {
-            self.expire_quota_rule(inode)?;
+            self.expire_rules(inode)?;
         }
         Ok(extent)
     }
 
-    /// Deletes the quota rule of a directory that neither the present nor a snapshot has.
-    pub fn expire_quota_rule(&mut self, inode: InodeId) -> Result<(), Damage> {
-        if self.has::<QuotaRuleRow>(inode)?
+    /// Deletes the quota rule and the volume of a directory that neither the present nor a snapshot has.
+    pub fn expire_rules(&mut self, inode: InodeId) -> Result<(), Damage> {
+        let (has_rule, is_volume) = (
+            self.has::<QuotaRuleRow>(inode)?,
+            self.has::<VolumeRow>(inode)?,
+        );
+        if (has_rule || is_volume)
             && self.row::<InodeRow>(inode)?.is_none_or(|row| row.is_gone())
             && !self.any(Key::Inode(inode).bytes().own_versions().prefix())?
         {
-            self.delete::<QuotaRuleRow>(inode);
+            has_rule.then(|| self.delete::<QuotaRuleRow>(inode));
+            is_volume.then(|| self.delete::<VolumeRow>(inode));
         }
         Ok(())
     }

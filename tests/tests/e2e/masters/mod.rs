@@ -15,6 +15,7 @@ mod room;
 mod snapshots;
 mod upgrade;
 mod upkeep;
+mod volumes;
 
 use dfs_tests::{
     cluster::Machine,

@@ -92,6 +92,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] ShareAhead { session, shared: vec![] }
         [Client] ShortenLeases { session }
         [Client] Confirm { session }
+        [Client] Volume { session, call: dfs_proto::volume::VolumeCall::List(inode) }
         [Client] DescribeMount { session, health: Default::default() }
         [Client] Past { session, request: PastRequest { asker: Asker::privileged(), knows_groups: true, base: InodeId::ROOT, snapshot: 0, query: PastQuery::Snapshots } }
         [Client] Pin { session, snapshots: vec![] }

@@ -7,5 +7,4 @@ mod moved;
 mod search;
 mod secrets;
 mod tutorial;
-mod volumes;
 mod witness;

@@ -24,6 +24,9 @@ mod as_root {
         b.ok(second);
         c.ok(&format!("{witness}; test ! -e run/dfs/minion.pid"));
         a.fails("dfs init --copies 3", "dfs policy set");
+        a.until(HEALTHY);
+        a.ok("dfs master lead c");
+        a.until("dfs master list | grep -w leader | grep -vw c");
         loses_a_minion(&a, &b);
     }
 

@@ -64,7 +64,7 @@ async function looks(browser, state, verdict) {
 // The keyboard reaches every control, a refresh preserves its state, and a frozen master is reported.
 async function live(browser, masterPid, lastMinionPid) {
   const page = await open(browser);
-  for (const control of [/Overview/, /Machines/, /Space/, /Activity/, /History/, /Events/, /Pause/]) {
+  for (const control of [/Overview/, /Machines/, /Space/, /Volumes/, /Activity/, /History/, /Events/, /Pause/]) {
     await page.keyboard.press("Tab");
     assert.match(await page.textContent(":focus-visible"), control);
   }

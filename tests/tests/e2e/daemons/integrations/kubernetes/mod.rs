@@ -50,3 +50,9 @@ fn the_chart_joins_an_existing_cluster_with_a_token() {
 fn the_charts_cluster_gains_and_retires_a_machine() {
     run("nodes");
 }
+
+#[test]
+#[ignore = "needs Kubernetes: scripts/test --integrations"]
+fn a_read_write_once_claim_never_has_writers_on_two_machines() {
+    run("owners");
+}

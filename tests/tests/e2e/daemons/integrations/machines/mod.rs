@@ -6,9 +6,13 @@ use dfs_tests::{process::binary, shell};
 use std::time::Duration;
 
 fn run(scenario: &str) {
+    run_on("bookworm", scenario);
+}
+
+fn run_on(suite: &str, scenario: &str) {
     let (tests, cache) = (env!("CARGO_MANIFEST_DIR"), env!("CARGO_TARGET_TMPDIR"));
     let script = format!(
-        "ulimit -S -v unlimited; bash {tests:?}/tests/e2e/daemons/integrations/machines/run.sh {scenario} $(dirname {:?}) {cache:?}",
+        "ulimit -S -v unlimited; bash {tests:?}/tests/e2e/daemons/integrations/machines/run.sh {scenario} $(dirname {:?}) {cache:?} {suite}",
         binary("dfs")
     );
     let ended = shell::start(&script).end(Duration::from_secs(1800));
@@ -20,6 +24,24 @@ fn run(scenario: &str) {
 #[ignore = "needs a Debian system: scripts/test --integrations"]
 fn volumes_work_as_documented_with_compose_and_podman() {
     run("volumes");
+}
+
+#[test]
+#[ignore = "needs a Debian system: scripts/test --integrations"]
+fn volumes_work_with_the_engines_of_the_next_debian() {
+    run_on("forky", "volumes");
+}
+
+#[test]
+#[ignore = "needs a Debian system: scripts/test --integrations"]
+fn the_guide_to_databases_works_with_the_engines_of_the_next_debian() {
+    run_on("forky", "databases");
+}
+
+#[test]
+#[ignore = "needs a Debian system: scripts/test --integrations"]
+fn postgresql_and_redis_keep_their_writes_through_each_kind_of_move() {
+    run("moves");
 }
 
 #[test]

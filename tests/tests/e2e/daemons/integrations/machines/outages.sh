@@ -45,4 +45,4 @@ says 'dfs cannot reach its volumes' on beta 'docker run --rm -v held:/data $IMAG
 on beta 'timeout 10 docker run --rm -v other:/data $IMAGE touch /data/file'
 link beta up
 all_write
-[ -z "$(on alpha 'find /mnt/dfs -name astray')" ]
+silent on alpha 'find /mnt/dfs -name astray'

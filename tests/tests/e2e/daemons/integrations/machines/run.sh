@@ -1,16 +1,18 @@
-# run.sh SCENARIO BIN CACHE: runs SCENARIO.sh beside machines that have the package of BIN installed.
+# run.sh SCENARIO BIN CACHE SUITE: runs SCENARIO.sh beside machines with that Debian and the package of BIN.
 # shellcheck shell=bash
 set -Eeuo pipefail
-here=$(dirname "$(realpath "$0")") bin=$(realpath "$2") system=$3/machines
+here=$(dirname "$(realpath "$0")") bin=$(realpath "$2")
 top=$here/../../../../../..
 names=(alpha beta gamma delta)
 export IMAGE=localhost/sqlite
+packages=systemd,dbus,fuse3,e2fsprogs,procps,docker.io,docker-compose,podman,sqlite3,socat,qemu-system-x86,qemu-utils
+packages+=,ansible-core,python3-apt,openssh-server,openssh-client,sudo,iproute2,xz-utils,postgresql,redis-server
+[ "$4" = bookworm ] || packages+=,docker-cli
+system=$3/machines-$4-$(cksum <<< "$packages" | cut -d ' ' -f 1)
 
 if [ $$ != 1 ]; then
-    packages=systemd,dbus,fuse3,e2fsprogs,procps,docker.io,docker-compose,podman,sqlite3,socat,qemu-system-x86,qemu-utils
-    packages+=,ansible-core,python3-apt,openssh-server,openssh-client,sudo,iproute2,xz-utils
     mkdir -p "$3"
-    (flock 9; [ -d "$system" ] || { rm -rf "$system.new"; mmdebstrap --quiet --variant=minbase --include=$packages bookworm "$system.new"; mv "$system.new" "$system"; }) 9> "$system.lock"
+    (flock 9; [ -d "$system" ] || { rm -rf "$system.new"; mmdebstrap --quiet --aptopt="$(apt-config dump Acquire::Check-Valid-Until) // as on this machine" --variant=minbase --include=$packages "$4" "$system.new"; mv "$system.new" "$system"; }) 9> "$system.lock"
     work=$(mktemp -d "$3/run.XXXXXX")
     group=$(findmnt -rnfo TARGET -t cgroup2)$(sed -n 's/^0:://p' /proc/self/cgroup)/dfs-${work##*/}
     export work group
@@ -32,6 +34,7 @@ first() { pgrep -P "$(< "$1.pid")"; }
 on() { nsenter -t "$(first "$1")" --all --root --wd env -i HOME=/root IMAGE=$IMAGE PATH=/usr/sbin:/usr/bin bash -eo pipefail -c "cd; $2"; }
 says() { local said; said=$("${@:2}" 2>&1 || true); [[ $said == *"$1"* ]] || { tail -n 8 <<< "$said"; false; }; }
 fails() { ! "$@"; }
+silent() { local said; said=$("$@") && [ -z "$said" ]; }
 await() {
     local end=$((SECONDS + 120))
     until "$@" > /dev/null 2>&1; do ((SECONDS < end)) || { "$@"; return; }; sleep 0.3; done
@@ -63,8 +66,9 @@ gone() {
     find "$group/$1" -depth -type d -delete
     await unused "$1"
 }
-unused() { [ -z "$(losetup -j "$1.disk")" ]; }
+unused() { silent losetup -j "$1.disk"; }
 link() { ip link set "to-$1" "$2"; }
+freeze() { echo "$2" > "$group/$1/cgroup.freeze"; }
 
 machines() { # NAME...
     local name number=0
@@ -97,7 +101,7 @@ follow() { # GUIDE FIRST [LAST]
     while IFS= read -r -u 3 line; do
         command=${line#*\$ }
         [ "$command" != 'sudo dfs join ...' ] || { command=$(head -n 1 joins); sed -i 1d joins; }
-        # Debian 12 has the earlier Compose.
+        # Debian 12 has only this spelling.
         on "${line%%\$*}" "${command/docker compose/docker-compose}" | tee output
         grep -o 'sudo dfs join .*' output >> joins || true
     done 3< <(grep -E '^[a-z]+\$ ' "$top/docs/$1" | sed -n "$2,${3:-$2}p")
@@ -116,6 +120,22 @@ engines() { # NAME...
             docker import image.tar $IMAGE; podman import -q -c ENV=PATH=/usr/bin image.tar $IMAGE; sync' > /dev/null
     done
 }
+# Gives Docker the image postgres:17 with Debian's PostgreSQL and Redis. Like the usual one, it creates a missing database.
+database_image() { # NAME...
+    local name
+    # shellcheck disable=SC2016 # The machine expands it.
+    for name; do on "$name" 'systemctl enable -q --now docker; bin=$(echo /usr/lib/postgresql/*/bin); mkdir -p image/{tmp,data,var/run/postgresql,var/lib/postgresql/data}
+        programs="$(which sh redis-server) $bin/postgres $bin/initdb"
+        tar -ch --exclude="llvmjit*" --exclude=bitcode --exclude=man $programs /bin/sh ${bin%/bin}/lib /usr/share/{postgresql,zoneinfo/UTC} /etc/{passwd,group} \
+            $(ldd $programs | grep -o "\s/[^ :]*" | sort -u) 2> /dev/null | tar -C image -x
+        echo "[ -s \$PGDATA/PG_VERSION ] || { $bin/initdb -kA trust --no-locale --wal-segsize 1; echo host all all all trust >> \$PGDATA/pg_hba.conf; }
+              exec $bin/postgres -c listen_addresses=* -c jit=off -c shared_buffers=16MB" > image/database
+        chown postgres: image/{tmp,data,var/run/postgresql,var/lib/postgresql/data}; chmod 700 image/var/lib/postgresql/data
+        tar -C image -c . | docker import -c "USER postgres" -c "ENV PGDATA=/var/lib/postgresql/data" -c "CMD [\"/bin/sh\", \"/database\"]" -c "STOPSIGNAL INT" - postgres:17
+        sync' > /dev/null; done
+}
+sql() { on gamma "PGCONNECT_TIMEOUT=5 timeout 60 psql -XAtq -U postgres -h $1 -c \"$2\""; }
+sound() { on gamma "/usr/lib/postgresql/*/bin/pg_amcheck -U postgres -h $1 --install-missing --heapallindexed postgres"; }
 rows() { on "$1" "sqlite3 -cmd '.timeout 60000' /mnt/dfs/volumes/${2:-shop_data}/app.db 'select count(*) from visits'"; }
 exceeds() { (($("${@:2}") > $1)); }
 grows() { local before; await rows "$@"; before=$(rows "$@"); await exceeds "$before" rows "$@"; }

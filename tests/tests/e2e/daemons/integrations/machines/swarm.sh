@@ -24,7 +24,7 @@ echo "the service wrote again after $((SECONDS - began)) s"
 next=$(on $to 'docker logs $(docker ps -q) | sed -n 1p')
 ((next > $(tail -n 1 acknowledged)))
 on gamma 'docker service rm shop_app'
-await on $to 'test -z "$(docker ps -q)"'
+await silent on $to 'docker ps -q'
 [ "$(on $to 'sqlite3 /mnt/dfs/volumes/shop_data/app.db "pragma integrity_check; select count(*) = max(rowid) from visits" | xargs')" = 'ok 1' ]
 await says "a container on $from uses this volume" on $to 'docker volume rm shop_data'
 boot "$from"

@@ -24,5 +24,5 @@ fails says 'a crash' on alpha 'dfs status --details'
 
 for name in alpha beta gamma; do on $name "$(block 'Start over'); rm -r /srv/disk1/dfs"; done
 cluster
-[ -z "$(on beta 'ls /mnt/dfs')" ]
+silent on beta 'ls /mnt/dfs'
 says 'chattr -i /mnt/dfs' on gamma 'dpkg --purge dfs'

@@ -9,10 +9,12 @@ grows alpha
 says '10.0 GiB' on beta 'dfs quota show /mnt/dfs/volumes/shop_data'
 says 'a container on alpha uses this volume' on beta 'docker volume rm shop_data'
 # A copy ends the use with the container's own id.
-on alpha 'docker cp shop_app_1:/data/app.db copy.db; systemctl restart dfs-volumes'
+on alpha 'docker cp $(docker ps -q):/data/app.db copy.db; systemctl restart dfs-volumes'
 says 'a container on alpha uses this volume' on beta 'docker volume rm shop_data'
 follow guides/containers.md 4 5
 grows beta
+on beta 'docker-compose -p shop stop'
+says 'a container on beta uses this volume' on alpha 'docker volume rm shop_data'
 on beta 'docker-compose -p shop down'
 count=$(rows alpha)
 follow guides/containers.md 7 8
@@ -31,7 +33,10 @@ says '"copies_min": 1' on beta 'dfs policy show --json /mnt/dfs/volumes/both8'
 says 'no option "type"' on alpha 'docker volume create -d dfs -o type=nfs wrong'
 says 'such as 10GiB' on alpha 'docker volume create -d dfs -o size=big wrong'
 says 'cannot name a volume' on alpha 'docker volume create -d dfs ../wrong'
-[ -z "$(on alpha 'find /mnt/dfs -name "*wrong*"')" ]
+silent on alpha 'find /mnt/dfs -name "*wrong*"'
+# Docker sends no options for a directory that exists.
+on alpha 'mkdir /mnt/dfs/volumes/copied; docker volume create -d dfs -o size=60MiB copied'
+await says '60.0 MiB' on alpha 'dfs volumes list'
 says 'not below a dfs mount' on gamma 'dfs volumes enable'
 
 # A record of an engine that has crashed expires.

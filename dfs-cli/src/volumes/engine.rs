@@ -1,0 +1,168 @@
+//! Asks Docker and Podman about their containers and volumes, through their commands.
+
+use super::{error::Error, programs::output};
+use dfs_host::{folder, paths};
+use serde_json::Value;
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, Write},
+    path::PathBuf,
+    process::Command,
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Engine {
+    Docker,
+    Podman,
+}
+
+/// The output of `inspect` for one container.
+pub(super) struct Container {
+    pub(super) engine: Engine,
+    pub(super) facts: Value,
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+impl Engine {
+    pub(super) const ALL: [Engine; 2] = [Engine::Docker, Engine::Podman];
+
+    pub(super) fn program(self) -> &'static str {
+        match self {
+            Engine::Docker => "docker",
+            Engine::Podman => "podman",
+        }
+    }
+
+    /// A file that exists once the engine has run in this boot.
+    pub(super) fn sign(self) -> PathBuf {
+        paths::rooted(match self {
+            Engine::Docker => "/run/docker.pid",
+            Engine::Podman => "/run/libpod/alive",
+        })
+    }
+
+    /// The engines that may be called. A call would start a stopped Docker.
+    pub(super) fn running() -> impl Iterator<Item = Engine> {
+        Engine::ALL.into_iter().filter(|one| one.sign().exists())
+    }
+
+    pub(super) fn call<'a>(
+        self,
+        words: impl IntoIterator<Item = &'a str>,
+    ) -> Result<String, Error> {
+        let local = match self {
+            Engine::Docker => "--context=default",
+            Engine::Podman => "--remote=false",
+        };
+        output(Command::new(self.program()).arg(local).args(words))
+    }
+
+    fn inspect<'a>(
+        self,
+        kind: &'a str,
+        names: impl Iterator<Item = &'a str>,
+    ) -> Result<Vec<Value>, Error> {
+        let all = self.call([kind, "inspect", "--"].into_iter().chain(names))?;
+        serde_json::from_str(&all).map_err(|why| Error::Program(why.to_string()))
+    }
+
+    pub(super) fn volume(self, name: &str) -> Option<Value> {
+        self.inspect("volume", [name].into_iter()).ok()?.pop()
+    }
+
+    pub(super) fn containers(self) -> Result<Vec<Container>, Error> {
+        let ids = self.call(["ps", "--all", "--quiet"])?;
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let all = self.inspect("container", ids.lines())?.into_iter();
+        Ok(all
+            .map(|facts| Container {
+                engine: self,
+                facts,
+            })
+            .collect())
+    }
+}
+
+impl Container {
+    pub(super) fn id(&self) -> &str {
+        text(&self.facts["Id"])
+    }
+
+    pub(super) fn name(&self) -> &str {
+        text(&self.facts["Name"]).trim_start_matches('/')
+    }
+
+    pub(super) fn state(&self, key: &str) -> &str {
+        text(&self.facts["State"][key])
+    }
+
+    pub(super) fn label(&self, key: &str) -> &str {
+        text(&self.facts["Config"]["Labels"][key])
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        ["running", "restarting", "paused", "stopping"].contains(&self.state("Status"))
+    }
+
+    pub(super) fn mounts(&self) -> impl Iterator<Item = &Value> {
+        self.facts["Mounts"].as_array().into_iter().flatten()
+    }
+
+    /// The names of its volumes with this driver.
+    pub(super) fn volumes(&self, driver: &str) -> BTreeSet<&str> {
+        let own = self.mounts().filter(|mount| mount["Driver"] == driver);
+        own.map(|mount| text(&mount["Name"])).collect()
+    }
+
+    fn eviction(&self) -> PathBuf {
+        evictions(self.engine).join(self.id())
+    }
+
+    /// Whether one of its volumes has moved to another machine since its last start.
+    pub(super) fn is_evicted(&self) -> bool {
+        fs::read_to_string(self.eviction()).is_ok_and(|start| start == self.state("StartedAt"))
+    }
+
+    /// Records that its volume has moved, so that dfs never revives it (V7), and stops it.
+    pub(super) fn evict(&self, volume: &str) -> Result<(), Error> {
+        if !self.is_evicted() {
+            let home = evictions(self.engine);
+            folder::create(&home)?;
+            let mut record = folder::create_file(&self.eviction())?;
+            record.write_all(self.state("StartedAt").as_bytes())?;
+            record.sync_all()?;
+            fs::File::open(home)?.sync_all()?;
+            let container = self.name();
+            tracing::warn!(
+                container,
+                volume,
+                "a container has lost its volume to another machine, and stays stopped"
+            );
+        }
+        if self.is_running() {
+            // Until its end, a database answers from its outdated memory.
+            self.engine.call(["stop", "-t", "1", self.id()])?;
+        }
+        Ok(())
+    }
+}
+
+fn evictions(engine: Engine) -> PathBuf {
+    paths::state().join("volumes").join(engine.program())
+}
+
+/// Deletes the records of the evicted containers that the engine no longer has.
+pub(super) fn forget_removed(engine: Engine, all: &[Container]) -> io::Result<()> {
+    for record in crate::listing::try_entries(&evictions(engine))? {
+        if all.iter().all(|one| one.eviction() != record) {
+            fs::remove_file(record)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! The ownership of volumes, for container drivers.
+
+use super::Dfs;
+use crate::error::Error;
+use dfs_proto::{
+    error::FsError,
+    volume::{Tenure, VolumeCall},
+};
+use futures::{StreamExt, TryStreamExt, stream};
+
+/// The most open files that a surrender examines at once.
+const PROBES_MAX: usize = 128;
+
+impl Dfs {
+    /// Inspects or changes the ownership of a volume. Fails with [`FsError::NotPermitted`] while a master runs
+    /// an earlier release.
+    pub async fn volume(&self, call: VolumeCall) -> Result<Vec<Tenure>, Error> {
+        match call {
+            VolumeCall::Inspect(_) | VolumeCall::List(_) => {}
+            // The directory may have been created a moment ago.
+            VolumeCall::Define(..) | VolumeCall::Claim(..) => {
+                self.core.master.drain_current().await?
+            }
+            // The next owner could take the volume before these changes arrive.
+            VolumeCall::Release(volume) => {
+                self.core.master.drain_current().await?;
+                self.core.master.follow_backlog(&[volume]).await?;
+            }
+            VolumeCall::Surrender(_) => self.lose_fenced_files().await?,
+        }
+        self.core.master.volume(call).await
+    }
+
+    /// Drops all that this client still has of its lost volumes, because their fence is about to end (V7).
+    async fn lose_fenced_files(&self) -> Result<(), Error> {
+        let master = &self.core.master;
+        // An open file or an unsent change may not have met the lapse yet.
+        master.interrupt(&*master.session().await?);
+        master.await_backlog().await?;
+        let files = stream::iter(self.table.all()).map(Ok);
+        let probes = files.try_for_each_concurrent(PROBES_MAX, |file| async move {
+            match file.refresh().await {
+                Err(Error::Refused(FsError::Fenced(_))) => {
+                    file.lose();
+                    self.table.let_go(file.inode);
+                    Ok(())
+                }
+                Ok(_) | Err(Error::Refused(FsError::Stale(_)) | Error::HandleLost(_)) => Ok(()),
+                Err(error) => Err(error),
+            }
+        });
+        probes.await
+    }
+}
