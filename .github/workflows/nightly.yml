@@ -97,6 +97,7 @@ jobs:
               cargo install --locked --root "$tools/fuzz" cargo-fuzz
               PATH=$tools/fuzz/bin:$PATH scripts/fuzz all 300
               ;;
+            masters) as_root scripts/integration-tools; as_root scripts/torture masters ;;
             *) as_root scripts/torture "$PART" ;;
           esac
       - name: Return root's files to the user that saves them

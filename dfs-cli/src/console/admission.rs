@@ -25,17 +25,21 @@ pub(super) type Visit = (Location, oneshot::Sender<String>);
 /// The site of the HTTP endpoint.
 pub(super) struct Admission {
     pub(super) secret: String,
+    /// A secret that ends with this process. An open page goes on polling when any user can take the port.
+    pub(super) passing: String,
     pub(super) visits: mpsc::Sender<Visit>,
 }
 
 impl Admission {
     /// The part of a target after the secret, which begins with a slash.
     fn behind<'a>(&self, target: &'a str) -> Option<&'a str> {
-        let (given, rest) = target
-            .strip_prefix('/')?
-            .split_at_checked(self.secret.len())?;
-        let is_right: bool = given.as_bytes().ct_eq(self.secret.as_bytes()).into();
-        (is_right && rest.starts_with('/')).then_some(rest)
+        [&self.secret, &self.passing]
+            .into_iter()
+            .find_map(|secret| {
+                let (given, rest) = target.strip_prefix('/')?.split_at_checked(secret.len())?;
+                let is_right: bool = given.as_bytes().ct_eq(secret.as_bytes()).into();
+                (is_right && rest.starts_with('/')).then_some(rest)
+            })
     }
 }
 
@@ -50,7 +54,11 @@ impl Site for Admission {
     fn page(&self, target: &str) -> Option<Reply> {
         let target = self.behind(target)?;
         let Some(location) = Location::parse(target) else {
-            return asset(target);
+            let mut asset = asset(target)?;
+            if target == "/page.js" {
+                asset.body += &format!("home = \"/{}/\";\n", self.passing);
+            }
+            return Some(asset);
         };
         let (sender, document) = oneshot::channel();
         self.visits.blocking_send((location, sender)).ok()?;

@@ -45,7 +45,12 @@ pub(crate) async fn run(
             let _ = reply.send(pages.document(&location).await);
         }
     };
-    let served = endpoint.serve(Arc::new(Admission { secret, visits }));
+    let passing = admission::secret(None)?;
+    let served = endpoint.serve(Arc::new(Admission {
+        secret,
+        passing,
+        visits,
+    }));
     LocalSet::new()
         .run_until(async { tokio::join!(served, answer) })
         .await;

@@ -24,11 +24,15 @@ use std::{
     collections::BTreeMap,
     fs, io,
     os::{fd::AsFd, unix::net},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
-use tokio::{net::UnixListener, time::timeout};
-use tokio_util::task::TaskTracker;
+use tokio::{
+    net::{UnixListener, UnixStream},
+    time::timeout,
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// The longest wait for the accepted requests at a stop.
 const STOP_TIME: Duration = Duration::from_secs(30);
@@ -62,10 +66,8 @@ fn listener() -> io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
-/// Serves the volumes until a signal.
-///
-/// Docker repeats a broken call without its arguments. So each request has its own connection, which either
-/// gets its answer here, or waits in systemd's socket for the next process.
+/// Serves the volumes until a signal. The accepted requests still get their answers, because Docker repeats a
+/// broken call without its arguments. New ones wait in systemd's socket for the next process.
 pub(super) async fn serve(store: Store) -> Result<(), Failure> {
     umask(Mode::from_bits_truncate(0o022));
     let listener = listener().map_err(machine(format!("listen on {SOCKET}")))?;
@@ -74,15 +76,31 @@ pub(super) async fn serve(store: Store) -> Result<(), Failure> {
     notify::ready();
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let (stream, _) = accepted.map_err(machine("accept an engine"))?;
-        let plugin = plugin.clone();
-        let service = service_fn(move |request| respond(plugin.clone(), request));
-        let mut builder = http1::Builder::new();
-        let builder = builder.keep_alive(false).header_read_timeout(None);
-        task::spawn(requests.track_future(builder.serve_connection(TokioIo::new(stream), service)));
+        task::spawn(requests.track_future(converse(plugin.clone(), stream, stop.clone())));
     }
     requests.close();
     let _ = timeout(STOP_TIME, requests.wait()).await;
     Ok(())
+}
+
+async fn converse(
+    plugin: Arc<Plugin>,
+    stream: UnixStream,
+    stop: CancellationToken,
+) -> hyper::Result<()> {
+    let service = service_fn(move |request| respond(plugin.clone(), request));
+    let mut builder = http1::Builder::new();
+    let mut link = pin!(
+        builder
+            .header_read_timeout(None)
+            .serve_connection(TokioIo::new(stream), service)
+    );
+    tokio::select! {
+        biased;
+        ended = &mut link => return ended,
+        () = stop.cancelled() => link.as_mut().graceful_shutdown(),
+    }
+    link.await
 }
 
 async fn respond(
@@ -142,7 +160,7 @@ async fn answer(plugin: &Arc<Plugin>, call: &str, arguments: Arguments) -> Resul
             let all = Value::from_iter(plugin.list().await.iter().map(|name| volume(name)));
             Ok(json!({ "Volumes": all }))
         }
-        // This is such a repeat, after a crash. A denial would make Docker create a local volume.
+        // Docker repeats a call in this way after a crash. A denial would make Docker create a local volume.
         "Get" if name.is_empty() => Ok(json!({ "Volume": named })),
         "Get" if plugin.has(&name).await => {
             Ok(json!({ "Volume": describe(plugin, name, named).await }))

@@ -6,6 +6,8 @@ const TIMEOUT_MS = 9000;
 
 const [pause, stale, taken] = ["pause", "stale", "taken"].map((id) => document.getElementById(id));
 let paused = false;
+// `dfs console` appends a line that sets a path for this run alone.
+let home = "./";
 
 // Changes only the differences, which preserves focus, selection and unfolded details.
 function patch(shown, fresh) {
@@ -24,7 +26,8 @@ function patch(shown, fresh) {
 }
 
 async function refresh() {
-  const reply = await fetch(`${location.pathname}${location.search || "?"}&refresh=1`, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const view = location.pathname.split("/").pop();
+  const reply = await fetch(`${home}${view}${location.search || "?"}&refresh=1`, { signal: AbortSignal.timeout(TIMEOUT_MS) });
   if (!reply.ok) throw new Error(reply.statusText);
   const fresh = new DOMParser().parseFromString(await reply.text(), "text/html");
   if (paused) return;
@@ -39,7 +42,7 @@ function reportSilence() {
   // A screen reader announces every assignment.
   stale.textContent ||=
     `This address does not answer, so the page shows the state of ${taken.textContent}. ` +
-    'Check that "dfs console" or the master still runs, and that it is reachable.';
+    'Check that "dfs console" or the master still runs and is reachable, and reload the page.';
 }
 
 function schedule() {

@@ -145,6 +145,9 @@ fn admits_only_the_secret(a: &Machine, url: &str) {
         format!("{secret}\n600\n")
     );
     let ask = |request: &str| a.ok(&crate::daemons::page::script(origin, request));
+    let script = ask(&format!("GET /{secret}/page.js"));
+    let passing = script.rsplit('"').nth(1).expect("ends with a path");
+    assert!(!passing.contains(secret) && ask(&format!("GET {passing}page.css")).contains(" 200 "));
     for path in [
         "",
         "metrics",

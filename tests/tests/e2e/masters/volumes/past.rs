@@ -69,7 +69,7 @@ mod waiting_as_root {
         a.ok(&format!(
             "for round in $(seq 10 19); do
                  for file in table:4M log:64K; do
-                     (echo $round; head -c ${{file#*:}} /dev/urandom) | dd of={DB}/${{file%:*}} conv=notrunc,fsync status=none
+                     (echo $round; head -c ${{file#*:}} /dev/urandom) | dd of={DB}/${{file%:*}} bs=1M iflag=fullblock conv=notrunc,fsync status=none
                  done
                  dfs snapshot create
              done"

@@ -3,7 +3,7 @@
 pair alpha beta gamma
 database_image alpha beta
 follow guides/containers.md 1 2
-run='docker run -d --restart always --network host'
+run='docker run -d --restart always --stop-signal INT --network host'
 start() {
     on "$1" "$run --name redis --mount src=redis,dst=/data,volume-driver=dfs postgres:17 \
         /usr/bin/redis-server --dir /data --appendonly yes --appendfsync always --protected-mode no

@@ -131,7 +131,7 @@ database_image() { # NAME...
         echo "[ -s \$PGDATA/PG_VERSION ] || { $bin/initdb -kA trust --no-locale --wal-segsize 1; echo host all all all trust >> \$PGDATA/pg_hba.conf; }
               exec $bin/postgres -c listen_addresses=* -c jit=off -c shared_buffers=16MB" > image/database
         chown postgres: image/{tmp,data,var/run/postgresql,var/lib/postgresql/data}; chmod 700 image/var/lib/postgresql/data
-        tar -C image -c . | docker import -c "USER postgres" -c "ENV PGDATA=/var/lib/postgresql/data" -c "CMD [\"/bin/sh\", \"/database\"]" -c "STOPSIGNAL INT" - postgres:17
+        tar -C image -c . | docker import -c "USER postgres" -c "ENV PGDATA=/var/lib/postgresql/data" -c "CMD [\"/bin/sh\", \"/database\"]" - postgres:17
         sync' > /dev/null; done
 }
 sql() { on gamma "PGCONNECT_TIMEOUT=5 timeout 60 psql -XAtq -U postgres -h $1 -c \"$2\""; }
