@@ -68,7 +68,7 @@ pub enum Standing {
 pub struct Tenure {
     /// The directory.
     pub volume: InodeId,
-    /// Its name at the last claim. A lost volume may have been removed since.
+    /// Its name at the last claim, or at this mount's if it is lost. It may have been renamed or removed since.
     pub name: String,
     /// The mount's relation to it.
     pub standing: Standing,

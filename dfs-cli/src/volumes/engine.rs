@@ -2,14 +2,8 @@
 
 use super::{error::Error, programs::output};
 use dfs_host::{folder, paths};
-use serde_json::Value;
-use std::{
-    collections::BTreeSet,
-    fs,
-    io::{self, Write},
-    path::PathBuf,
-    process::Command,
-};
+use serde_json::{Value, json};
+use std::{collections::BTreeSet, fs, io::Write, path::PathBuf, process::Command};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Engine {
@@ -110,6 +104,29 @@ impl Container {
         ["running", "restarting", "paused", "stopping"].contains(&self.state("Status"))
     }
 
+    /// Swarm replaces a task that has stopped, and never starts it again.
+    pub(super) fn is_task(&self) -> bool {
+        !self.label("com.docker.swarm.task.id").is_empty()
+    }
+
+    pub(super) fn may_run(&self) -> bool {
+        !(self.is_task() && self.state("Status") == "exited")
+    }
+
+    pub(super) fn policy(&self) -> &str {
+        text(&self.facts["HostConfig"]["RestartPolicy"]["Name"])
+    }
+
+    pub(super) fn restarts(&self) -> bool {
+        !["", "no"].contains(&self.policy())
+    }
+
+    fn set_policy(&self, policy: &str) -> Result<(), Error> {
+        self.engine
+            .call(["update", "--restart", policy, self.id()])
+            .map(drop)
+    }
+
     pub(super) fn mounts(&self) -> impl Iterator<Item = &Value> {
         self.facts["Mounts"].as_array().into_iter().flatten()
     }
@@ -124,18 +141,32 @@ impl Container {
         evictions(self.engine).join(self.id())
     }
 
-    /// Whether one of its volumes has moved to another machine since its last start.
-    pub(super) fn is_evicted(&self) -> bool {
-        fs::read_to_string(self.eviction()).is_ok_and(|start| start == self.state("StartedAt"))
+    /// The time of its last start before an eviction, and its restart policy then.
+    fn evicted(&self) -> Option<(String, String)> {
+        serde_json::from_slice(&fs::read(self.eviction()).ok()?).ok()
     }
 
-    /// Records that its volume has moved, so that dfs never revives it (V7), and stops it.
+    /// Whether one of its volumes has moved to another machine since its last start.
+    pub(super) fn is_evicted(&self) -> bool {
+        self.evicted()
+            .is_some_and(|(start, _)| start == self.state("StartedAt"))
+    }
+
+    /// Stops a container whose volume has moved, so that only its user starts it again (V7).
     pub(super) fn evict(&self, volume: &str) -> Result<(), Error> {
         if !self.is_evicted() {
+            let retries = self.facts["HostConfig"]["RestartPolicy"]["MaximumRetryCount"].as_u64();
+            let retries = retries
+                .filter(|count| *count > 0)
+                .map(|count| format!(":{count}"));
+            let policy = match self.evicted() {
+                Some((_, suspended)) if !self.restarts() => suspended,
+                _ => format!("{}{}", self.policy(), retries.unwrap_or_default()),
+            };
             let home = evictions(self.engine);
             folder::create(&home)?;
             let mut record = folder::create_file(&self.eviction())?;
-            record.write_all(self.state("StartedAt").as_bytes())?;
+            write!(record, "{}", json!([self.state("StartedAt"), policy]))?;
             record.sync_all()?;
             fs::File::open(home)?.sync_all()?;
             let container = self.name();
@@ -149,7 +180,11 @@ impl Container {
             // Until its end, a database answers from its outdated memory.
             self.engine.call(["stop", "-t", "1", self.id()])?;
         }
-        Ok(())
+        match (self.restarts().then(|| self.set_policy("no")), self.engine) {
+            // Podman can change a policy only from version 5.1 on.
+            (None, _) | (_, Engine::Podman) => Ok(()),
+            (Some(suspended), Engine::Docker) => suspended,
+        }
     }
 }
 
@@ -157,12 +192,21 @@ fn evictions(engine: Engine) -> PathBuf {
     paths::state().join("volumes").join(engine.program())
 }
 
-/// Deletes the records of the evicted containers that the engine no longer has.
-pub(super) fn forget_removed(engine: Engine, all: &[Container]) -> io::Result<()> {
+/// Forgets the evicted containers that are removed, and those that run again get their restart policy back.
+pub(super) fn end_evictions(engine: Engine, all: &[Container]) -> Result<(), Error> {
     for record in crate::listing::try_entries(&evictions(engine))? {
-        if all.iter().all(|one| one.eviction() != record) {
-            fs::remove_file(record)?;
+        if let Some(container) = all.iter().find(|one| one.eviction() == record) {
+            match container.evicted() {
+                Some((start, _)) if start == container.state("StartedAt") => continue,
+                Some((_, policy))
+                    if !container.restarts() && !policy.is_empty() && policy != "no" =>
+                {
+                    container.set_policy(&policy)?;
+                }
+                _ => {}
+            }
         }
+        fs::remove_file(record)?;
     }
     Ok(())
 }

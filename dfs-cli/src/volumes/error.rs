@@ -29,7 +29,7 @@ pub(super) enum Error {
     InUse { machine: String, marks: String },
     #[error("{why}. Stop its container there, or move it here with `sudo dfs volumes take {name}`")]
     Owned { why: String, name: String },
-    #[error("{0}; dfs stops those that name the driver")]
+    #[error("{0}; see `journalctl -u dfs-volumes` if this lasts")]
     Lost(String),
     #[error(
         "the removal of this volume was interrupted: remove it again, or run `dfs undo` on it and delete {0}"

@@ -4,12 +4,17 @@ use super::{
     engine::{Engine, text},
     error::Error,
     options::Options,
-    programs::{dfs, output},
+    programs::{dfs, output, output_for},
     store::Store,
 };
 use crate::{args, failure::Failure, text::print};
 use dfs_host::report::shell_word;
-use std::{io::Write, path::PathBuf, process::Command};
+use serde_json::Value;
+use std::{
+    io::Write,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 /// The directory of a local volume, with its engine.
 fn local(name: &str) -> Result<(Engine, PathBuf), Error> {
@@ -31,21 +36,31 @@ fn local(name: &str) -> Result<(Engine, PathBuf), Error> {
     }
 }
 
-/// The last starts of a local volume's containers. Fails if one runs.
-fn starts(engine: Engine, name: &str) -> Result<Vec<String>, Error> {
-    let mut users = engine.containers()?;
-    users.retain(|one| one.volumes("local").contains(name));
-    match users.iter().find(|one| one.is_running()) {
-        Some(one) => Err(Error::Program(format!(
-            "a container uses {name}, so a copy could be damaged: run `{} stop {}` first",
-            engine.program(),
-            shell_word(one.name())
-        ))),
-        None => Ok(users
+/// The last starts of the containers that have a directory, or a part of it. Fails if one runs.
+fn starts(path: &Path) -> Result<Vec<String>, Error> {
+    let has = |mount: &Value| {
+        let source = Path::new(text(&mount["Source"]));
+        let is_volume = mount["Type"] == "volume" && source.is_absolute();
+        mount["RW"] == true && (source.starts_with(path) || is_volume && path.starts_with(source))
+    };
+    let mut starts = Vec::new();
+    for engine in Engine::running() {
+        for one in engine
+            .containers()?
             .iter()
-            .map(|one| one.state("StartedAt").to_owned())
-            .collect()),
+            .filter(|one| one.mounts().any(has))
+        {
+            if one.is_running() {
+                return Err(Error::Program(format!(
+                    "a container uses these files, so a copy could be damaged: run `{} stop {}` first",
+                    engine.program(),
+                    shell_word(one.name())
+                )));
+            }
+            starts.push(one.state("StartedAt").to_owned());
+        }
     }
+    Ok(starts)
 }
 
 pub(super) fn run(
@@ -70,21 +85,21 @@ pub(super) fn run(
         .next()
         .unwrap_or(source);
     let name = args.new_name.as_deref().unwrap_or(own);
-    let lock = store.lock(name).map_err(Error::from)?;
-    if store.lookup(name)?.is_some() {
-        return Err(Error::Exists(name.to_owned()).into());
+    if path.starts_with(&store.directory) {
+        let why =
+            "this is a volume in dfs already: copy it with `dfs volumes restore NAME --as NEW`";
+        return Err(Failure::Declined(why.to_owned()));
     }
-    let starts = || engine.map(|engine| starts(engine, source)).transpose();
-    let before = starts()?;
-    store.make(name, &lock, &options, |draft| {
+    let before = starts(&path)?;
+    store.make(name, &options, |draft, lock| {
         // `-a` alone ignores the attributes that it cannot copy.
-        output(
-            Command::new("cp")
-                .args(["-aT", "--preserve=xattr"])
-                .args([&path, draft]),
+        let mut copy = Command::new("cp");
+        output_for(
+            copy.args(["-aT", "--preserve=xattr"]).args([&path, draft]),
+            lock.share()?,
         )?;
         output(dfs(&store.directory).arg("sync").arg(draft))?;
-        match starts()? == before {
+        match starts(&path)? == before {
             true => Ok(()),
             false => Err(Error::Program(format!(
                 "a container has used {source} meanwhile; repeat the command"

@@ -36,8 +36,18 @@ pub(crate) async fn run(args: &Volumes, out: &mut dyn Write) -> Result<(), Failu
         Volumes::List(args) => list::run(args, out).await,
         Volumes::Take { name } => print(out, Store::as_root()?.take(name)?),
         Volumes::Set { name, options } => {
-            Store::as_root()?.set(name, &Options::of(options.iter().cloned())?)?;
-            print(out, format!("The volume {name} has the new options."))
+            let options = Options::of(options.iter().cloned())?;
+            Store::as_root()?.set(name, &options)?;
+            let stops = " If several machines use it, all but one stop their containers.";
+            let stops = if options.is_shared == Some(false) {
+                stops
+            } else {
+                ""
+            };
+            print(
+                out,
+                format!("The volume {name} has the new options.{stops}"),
+            )
         }
         Volumes::Restore(args) => restore::run(&Store::as_root()?, args, out).await,
         Volumes::Import(args) => import::run(&Store::as_root()?, args, out),

@@ -119,6 +119,16 @@ impl Store {
         Ok(self.marks.set(name, Use::Unowned, false)?)
     }
 
+    /// Releases a volume unless a container uses it. Returns whether it did.
+    pub(super) fn release_unused(&self, name: &str) -> Result<bool, Error> {
+        let lock = self.lock(name)?;
+        let is_unused = !self.is_used(name)?;
+        if is_unused {
+            self.release(name, self.lookup(name)?, &lock)?;
+        }
+        Ok(is_unused)
+    }
+
     /// Runs `dfs volumes take`, and returns its message.
     pub(super) fn take(&self, name: &str) -> Result<String, Error> {
         let before = self

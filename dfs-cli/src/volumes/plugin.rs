@@ -269,6 +269,8 @@ impl Plugin {
         let _waiting = abandoned.clone().drop_guard();
         self.changed.notify_one();
         self.run(move |own| {
+            uses::end(&name, TAKEN)?;
+            own.store.release_unused(&name)?;
             // A machine learns of a removed container only in its next round.
             let until = Instant::now() + ROUND + INTERVAL * 2;
             let is_fading =
@@ -313,9 +315,7 @@ impl Plugin {
     pub(super) async fn unmount(self: &Arc<Self>, name: String, id: &str) -> Result<(), Error> {
         uses::end(&name, id)?;
         let release = self.run(move |own| {
-            let lock = own.store.lock(&name)?;
-            if !own.store.is_used(&name)? {
-                own.store.release(&name, own.store.lookup(&name)?, &lock)?;
+            if own.store.release_unused(&name)? {
                 let turn = own.filling.lock().remove(&name);
                 drop(turn);
             }

@@ -36,11 +36,15 @@ pub(super) fn remove_tree(path: &Path) -> Result<(), Error> {
 
 /// Returns a program's output, or its message.
 pub(super) fn output(command: &mut Command) -> Result<String, Error> {
+    output_for(command, Stdio::null())
+}
+
+pub(super) fn output_for(command: &mut Command, input: Stdio) -> Result<String, Error> {
     // With these variables, Podman would leave its containers in this service's control group.
     let command = command
         .env_remove("INVOCATION_ID")
         .env_remove("NOTIFY_SOCKET");
-    let output = command.stdin(Stdio::null()).output()?;
+    let output = command.stdin(input).output()?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     match output.status.success() {
         true => Ok(text(&output.stdout)),

@@ -7,11 +7,13 @@ use super::{
     error::Error,
     list,
     marks::Mark,
-    programs::{dfs, is_admin, output, remove_tree},
-    store::{Lock, Store},
+    ownership::TAKEN,
+    programs::{dfs, is_admin, output, output_for, remove_tree},
+    store::{Lock, Store, set_access},
+    uses,
 };
 use crate::{
-    admin::{Admin, ask_patiently},
+    admin::{Admin, PAGE_TIMEOUT, ask_patiently},
     args,
     failure::Failure,
     files::cold,
@@ -19,6 +21,7 @@ use crate::{
     text::print,
 };
 use chrono::Local;
+use dfs_host::{report::shell_word, volume::Terms};
 use dfs_proto::{
     id::InodeId,
     service::ColdSetting,
@@ -28,7 +31,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     io::{self, Write},
     os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 pub(super) async fn run(
@@ -38,72 +41,67 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let (name, source) = (&*args.name, args.from.as_deref().unwrap_or(&args.name));
     args.at.as_deref().map(Instant::parse).transpose()?;
-    let volume = store.find(name)?;
+    if store.lookup(name)?.is_none() {
+        let path = shell_word(store.directory.join(name));
+        return Err(Failure::Declined(format!(
+            "there is no volume {name}; if it was removed, run `sudo dfs undo {path}`"
+        )));
+    }
     store.find(source)?;
-    store.register(name, volume)?.ok_or(Error::Outdated)?;
+    store
+        .register(name, store.find(name)?)?
+        .ok_or(Error::Outdated)?;
     if !is_admin() {
         return Err(Failure::Declined(
             "a restore needs an administrator: run it on a master's machine, or run `sudo dfs invite admin` there and paste its line here".to_owned(),
         ));
     }
-    if let Some(new) = &args.new_name {
-        let lock = store.lock(new).map_err(Error::from)?;
-        if store.lookup(new)?.is_some() {
-            return Err(Error::Exists(new.clone()).into());
-        }
-        let (draft, _) = prepare(store, args, (new, &lock)).await?;
-        store.publish(&draft, new)?;
-        return print(
-            out,
-            format!("The volume {new} is a copy of {source}, with the options of {name}."),
-        );
+    match &args.new_name {
+        Some(new) => store.require_free(new)?,
+        None => require_stopped(store, name)?,
     }
-    let running = |name| {
-        Error::Program(format!(
-            "a container on this machine uses {name}: stop it, or restore a copy with --as"
+    // The claim comes last, so that a wrong time takes the volume from no machine.
+    let (draft, lock) = store.draft(args.new_name.as_deref().unwrap_or(name))?;
+    let restored = async {
+        let new = prepare(store, args, (&draft, &lock)).await?;
+        let Some(copy) = &args.new_name else {
+            let former = roll_back(store, name, (&draft, new))?;
+            return Ok(format!(
+                "The volume {name} is restored. Its former state is the volume {former}, until you remove that.\n\
+                 To undo this, run: sudo dfs volumes restore {name} --from {former}"
+            ));
+        };
+        store.publish(&draft, copy)?;
+        Ok(format!(
+            "The volume {copy} is a copy of {source}, with the options of {name}."
         ))
     };
-    if store.is_used(name)? {
-        return Err(running(name).into());
+    match restored.await {
+        Ok(message) => print(out, message),
+        Err(failure) => remove_tree(&draft).map_err(Failure::from).and(Err(failure)),
     }
-    let (lock, standing) = store.await_claim(name, Force::IfSilent)?;
-    let rolled = async {
-        if store.is_used(name)? {
-            return Err(running(name).into());
-        }
-        let is_shared = standing == Some(Standing::Shared);
-        let is_other =
-            |mark: &Mark| is_shared && mark.is_running() && mark.machine != store.marks.machine;
-        store.marks.refuse(name, is_other)?;
-        let (draft, new) = prepare(store, args, (name, &lock)).await?;
-        // The new directory names this machine as its last owner, so no other one revives a container on it.
-        store
-            .ask(VolumeCall::Claim(new, Force::Never))
-            .map_err(Error::from)?;
-        Ok::<_, Failure>(exchange(store, &draft, name)?)
-    };
-    let rolled = rolled.await;
-    if !store.is_used(name)? {
-        store
-            .ask(VolumeCall::Release(volume))
-            .map_err(Error::from)?;
-        store.release(name, store.lookup(name)?, &lock)?;
+}
+
+fn require_stopped(store: &Store, name: &str) -> Result<(), Error> {
+    uses::end(name, TAKEN)?;
+    match store.is_used(name)? {
+        true => Err(Error::Program(format!(
+            "a container on this machine uses {name}: stop it, or restore a copy with --as"
+        ))),
+        false => Ok(()),
     }
-    let former = rolled?;
-    print(
-        out,
-        format!(
-            "The volume {name} is restored. Its former state is the volume {former}, until you remove that."
-        ),
-    )?;
-    print(
-        out,
-        format!("To undo this, run: sudo dfs volumes restore {name} --from {former}"),
-    )
 }
 
 /// Puts a draft in the place of a volume, and returns the new name of the former state.
-fn exchange(store: &Store, draft: &Path, name: &str) -> Result<String, Error> {
+fn roll_back(store: &Store, name: &str, (draft, new): (&Path, InodeId)) -> Result<String, Error> {
+    let (lock, standing) = store.await_claim(name, Force::IfSilent)?;
+    require_stopped(store, name)?;
+    let (old, is_shared) = (store.find(name)?, standing == Some(Standing::Shared));
+    let is_other =
+        |mark: &Mark| is_shared && mark.is_running() && mark.machine != store.marks.machine;
+    store.marks.refuse(name, is_other)?;
+    // The new directory names this machine as its last owner, so no other one revives a container on it.
+    store.ask(VolumeCall::Claim(new, Force::Never))?;
     let (stem, now) = (
         &name[..name.len().min(100)],
         Local::now().format("%Y%m%d-%H%M%S"),
@@ -115,62 +113,77 @@ fn exchange(store: &Store, draft: &Path, name: &str) -> Result<String, Error> {
     // In this order, the former state never has the name of a draft, which a later command would remove.
     store.publish(draft, &former)?;
     let [one, other] = [name, &former].map(|name| store.directory.join(name));
-    renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE).map_err(io::Error::from)?;
-    Ok(store.sync().map(|()| former)?)
+    renameat_with(CWD, one, CWD, &other, RenameFlags::EXCHANGE).map_err(io::Error::from)?;
+    store.sync()?;
+    store.ask(VolumeCall::Release(old))?;
+    store.release(name, Some(new), &lock)?;
+    // With its size, an unused copy of a full volume would raise an alarm.
+    let _ = output(dfs(&store.directory).args(["quota", "remove"]).arg(other));
+    Ok(former)
 }
 
-/// Clones the wanted state to the draft of `target`, with the options of the named volume.
+/// Clones the wanted state to a draft, with the options of the named volume.
 async fn prepare(
     store: &Store,
     args: &args::VolumesRestore,
-    (target, lock): (&str, &Lock),
-) -> Result<(PathBuf, InodeId), Failure> {
-    let draft = store.draft(target, lock)?;
+    (draft, lock): (&Path, &Lock),
+) -> Result<InodeId, Failure> {
     let source = store
         .directory
         .join(args.from.as_deref().unwrap_or(&args.name));
     let master = args::Master {
         master: Vec::new(),
-        timeout: crate::admin::PAGE_TIMEOUT,
+        timeout: PAGE_TIMEOUT,
     };
-    let prepared = async {
-        let mut clone = dfs(&store.directory);
-        clone
-            .arg("clone")
-            .args(args.at.iter().map(|at| format!("--at={at}")));
-        // A clone that omits a file fails.
-        if let Err(why) = output(clone.args([&source, &draft])) {
-            let (admin, _, attr) = Admin::of_file(&master, &source).await?;
-            let own = list::fetch(&admin)
-                .await?
-                .into_iter()
-                .find(|one| one.directory == attr.inode);
-            let reach = own
-                .and_then(|one| one.oldest)
-                .map_or("No snapshot has the whole volume".to_owned(), |oldest| {
-                    format!("The oldest instant that restores is {}", local(oldest))
-                });
-            let why = why.to_string();
-            return Err(Failure::Declined(format!(
-                "nothing was changed: {}\n{reach}.",
-                why.trim_start_matches("dfs: ")
-            )));
-        }
-        let new = InodeId(draft.metadata().map_err(Error::from)?.ino());
-        let tenure = store
-            .ask(VolumeCall::Inspect(store.find(&args.name)?))
-            .map_err(Error::from)?;
-        let is_shared = tenure.map(|one| one.standing == Standing::Shared);
-        store
-            .ask(VolumeCall::Define(new, is_shared))
-            .map_err(Error::from)?;
-        copy_rules(&master, &store.directory.join(&args.name), new).await?;
-        Ok(new)
-    };
-    match prepared.await {
-        Ok(new) => Ok((draft, new)),
-        Err(failure) => remove_tree(&draft).map_err(Failure::from).and(Err(failure)),
+    let mut clone = dfs(&store.directory);
+    clone
+        .arg("clone")
+        .args(args.at.iter().map(|at| format!("--at={at}")));
+    // A clone that omits a file fails.
+    if let Err(why) = output_for(
+        clone.args([&source, draft]),
+        lock.share().map_err(Error::from)?,
+    ) {
+        let (admin, _, attr) = Admin::of_file(&master, &source).await?;
+        let own = list::fetch(&admin)
+            .await?
+            .into_iter()
+            .find(|one| one.directory == attr.inode);
+        let reach = own
+            .and_then(|one| one.oldest)
+            .map_or("No snapshot has the whole volume".to_owned(), |oldest| {
+                format!("The oldest instant that restores is {}", local(oldest))
+            });
+        return Err(Failure::Declined(format!(
+            "nothing was changed. {reach}. The copy has failed with:\n{why}"
+        )));
     }
+    let path = store.directory.join(&args.name);
+    let adopt = || {
+        let (new, found) = (InodeId(draft.metadata()?.ino()), path.metadata()?);
+        let tenure = store.ask(VolumeCall::Inspect(InodeId(found.ino())))?;
+        store.ask(VolumeCall::Define(
+            new,
+            tenure.map(|one| one.standing == Standing::Shared),
+        ))?;
+        let (uid, gid, mode) = (
+            Some(found.uid()),
+            Some(found.gid()),
+            (found.mode() & 0o7777).try_into().ok(),
+        );
+        set_access(
+            draft,
+            &Terms {
+                uid,
+                gid,
+                mode,
+                copies: None,
+            },
+        )
+        .map(|()| new)
+    };
+    let new = adopt().map_err(Error::from)?;
+    copy_rules(&master, &path, new).await.map(|()| new)
 }
 
 /// Gives a directory the quota and the policies that another one has of its own.

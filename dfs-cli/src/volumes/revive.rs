@@ -56,10 +56,6 @@ impl Container {
             .collect()
     }
 
-    fn policy(&self) -> &str {
-        text(&self.facts["HostConfig"]["RestartPolicy"]["Name"])
-    }
-
     /// Whether it needs the namespaces of another container, and so fails to start without that one.
     fn joins(&self, other: &Container) -> bool {
         let modes =
@@ -110,11 +106,9 @@ impl Container {
             joined.flat_map(|other| other.dfs_mounts(table)).collect(),
         ]
         .concat();
-        let restarts = !["", "no"].contains(&self.policy());
-        let is_task = !self.label("com.docker.swarm.task.id").is_empty();
+        let (restarts, is_task) = (self.restarts(), self.is_task());
         let verb = match self.state("Status") {
             _ if needed.is_empty() || self.is_evicted() => return None,
-            // Swarm replaces a task that has stopped.
             "running" if is_task && has_lost() => "stop",
             "running" if restarts && has_lost() => "restart",
             "running" => return None,

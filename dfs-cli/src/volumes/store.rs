@@ -13,7 +13,10 @@ use crate::{
     obstacle::Obstacle,
     setup::{may_install, own_name},
 };
-use dfs_host::{report::shell_word, volume};
+use dfs_host::{
+    report::shell_word,
+    volume::{self, Terms},
+};
 use dfs_proto::{
     checksum::Crc32c,
     id::InodeId,
@@ -23,12 +26,14 @@ use nix::{
     errno::Errno,
     fcntl::{FcntlArg, fcntl},
 };
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File, Permissions},
     io::{self, ErrorKind},
     os::unix::fs::{DirEntryExt, MetadataExt, PermissionsExt, chown},
     path::{Path, PathBuf},
+    process::Stdio,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -47,7 +52,14 @@ pub(super) struct Store {
 
 /// Excludes all other changes of one volume, on all machines, until it is dropped.
 pub(super) struct Lock {
-    _file: File,
+    file: File,
+}
+
+impl Lock {
+    /// An input that keeps the lock for a program, also if this one is killed.
+    pub(super) fn share(&self) -> io::Result<Stdio> {
+        self.file.try_clone().map(Stdio::from)
+    }
 }
 
 impl Store {
@@ -118,7 +130,7 @@ impl Store {
             l_pid: 0,
         };
         fcntl(&file, call(&range))?;
-        Ok(Lock { _file: file })
+        Ok(Lock { file })
     }
 
     pub(super) fn lock(&self, name: &str) -> io::Result<Lock> {
@@ -161,20 +173,30 @@ impl Store {
         }
     }
 
-    /// The hidden path at which a volume is prepared. The remains of an interrupted attempt are removed.
-    pub(super) fn draft(&self, name: &str, _: &Lock) -> Result<PathBuf, Error> {
-        let draft = self.directory.join(format!(".new-{name}"));
+    /// Locks the hidden path at which a volume is prepared, and removes the remains of an interrupted attempt.
+    /// The volume's own lock comes second.
+    pub(super) fn draft(&self, name: &str) -> Result<(PathBuf, Lock), Error> {
+        self.lookup(name)?;
+        let hidden = format!(".new-{name}");
+        let (lock, draft) = (self.lock(&hidden)?, self.directory.join(hidden));
         if draft.try_exists()? {
             remove_tree(&draft)?;
         }
-        Ok(draft)
+        Ok((draft, lock))
     }
 
     /// Gives a draft its name (V2).
     pub(super) fn publish(&self, draft: &Path, name: &str) -> Result<(), Error> {
+        self.require_free(name)?;
         self.marks.set_file(self.marks.removal(name), false)?;
-        fs::rename(draft, self.directory.join(name))?;
+        let path = self.directory.join(name);
+        renameat_with(CWD, draft, CWD, path, RenameFlags::NOREPLACE).map_err(io::Error::from)?;
         Ok(self.sync()?)
+    }
+
+    pub(super) fn require_free(&self, name: &str) -> Result<(), Error> {
+        self.lookup(name)?
+            .map_or(Ok(()), |_| Err(Error::Exists(name.to_owned())))
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
@@ -183,74 +205,65 @@ impl Store {
 
     /// Creates a volume, or gives the options to its existing directory.
     pub(super) fn create(&self, name: &str, options: &Options) -> Result<(), Error> {
-        let lock = self.lock(name)?;
-        if self.lookup(name)?.is_some() {
-            return self.apply(&self.directory.join(name), options);
+        match self.make(name, options, |_, _| Ok(())) {
+            Err(Error::Exists(_)) => self.set(name, options),
+            made => made,
         }
-        self.make(name, &lock, options, |draft| {
-            fs::create_dir(draft)?;
-            Ok(fs::set_permissions(draft, Permissions::from_mode(MODE))?)
-        })
     }
 
-    /// Makes a volume from the directory that `fill` creates. It gets its name only with all its options (V2).
+    /// Makes a volume with the content that `fill` writes. It gets its name only with all its options (V2).
     pub(super) fn make(
         &self,
         name: &str,
-        lock: &Lock,
         options: &Options,
-        fill: impl FnOnce(&Path) -> Result<(), Error>,
+        fill: impl FnOnce(&Path, &Lock) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let draft = self.draft(name, lock)?;
-        match fill(&draft).and_then(|()| self.apply(&draft, options)) {
-            Ok(()) => self.publish(&draft, name),
-            Err(error) => remove_tree(&draft).and(Err(error)),
-        }
+        let (draft, lock) = self.draft(name)?;
+        self.require_free(name)?;
+        fs::create_dir(&draft)?;
+        let made = || {
+            fs::set_permissions(&draft, Permissions::from_mode(MODE))?;
+            self.apply(&draft, options)?;
+            fill(&draft, &lock)?;
+            set_access(&draft, &options.terms)?;
+            self.publish(&draft, name)
+        };
+        made().or_else(|error| remove_tree(&draft).and(Err(error)))
     }
 
     /// Changes the options of a volume.
     pub(super) fn set(&self, name: &str, options: &Options) -> Result<(), Error> {
-        let _lock = self.lock(name)?;
+        let (_lock, path) = (self.lock(name)?, self.directory.join(name));
         self.find(name)?;
-        self.apply(&self.directory.join(name), options)
+        let tenure = self.apply(&path, options)?;
+        set_access(&path, &options.terms).map_err(|error| {
+            match tenure.as_ref().and_then(volume::refusal) {
+                Some(why) => Error::Program(format!("{why}: set uid, gid and mode there")),
+                None => error.into(),
+            }
+        })
     }
 
-    /// Makes a directory a volume with these options.
-    fn apply(&self, path: &Path, options: &Options) -> Result<(), Error> {
-        let (terms, found) = (&options.terms, path.metadata()?);
+    /// Makes a directory a volume, with those of the options that the masters keep.
+    fn apply(&self, path: &Path, options: &Options) -> Result<Option<Tenure>, Error> {
         let size = options
             .bytes
             .map(|bytes| ("quota", format!("--bytes={bytes}")));
-        let copies = terms
+        let copies = options
+            .terms
             .copies
             .map(|count| ("policy", format!("--copies={count}")));
         for (command, option) in size.into_iter().chain(copies) {
             output(dfs(path).args([command, "set", &option]).arg(path))
                 .map_err(|error| if is_admin() { error } else { Error::NeedsAdmin })?;
         }
-        let defined = self.ask(VolumeCall::Define(InodeId(found.ino()), options.is_shared))?;
-        if defined.is_none() && options.is_shared.is_some() {
-            return Err(Error::Outdated);
+        match self.ask(VolumeCall::Define(
+            InodeId(path.metadata()?.ino()),
+            options.is_shared,
+        ))? {
+            None if options.is_shared.is_some() => Err(Error::Outdated),
+            defined => Ok(defined),
         }
-        // Only the owner may change these, so equal ones are skipped.
-        let uid = terms.uid.filter(|uid| *uid != found.uid());
-        let gid = terms.gid.filter(|gid| *gid != found.gid());
-        let mode = terms
-            .mode
-            .map(u32::from)
-            .filter(|mode| *mode != found.mode() & 0o7777);
-        if uid.or(gid).or(mode).is_none() {
-            return Ok(());
-        }
-        if let Some(why) = defined.as_ref().and_then(volume::refusal) {
-            return Err(Error::Program(format!(
-                "{why}: set uid, gid and mode there"
-            )));
-        }
-        chown(path, uid, gid)?;
-        Ok(mode.map_or(Ok(()), |mode| {
-            fs::set_permissions(path, Permissions::from_mode(mode))
-        })?)
     }
 
     /// Removes a volume without marks. It stays if the request has failed meanwhile.
@@ -271,4 +284,21 @@ impl Store {
         remove_tree(&self.directory.join(name))?;
         Ok(self.marks.set_file(self.marks.removal(name), false)?)
     }
+}
+
+/// Sets the owner and the mode of a volume's directory. Equal ones are skipped, because they need no ownership.
+pub(super) fn set_access(path: &Path, terms: &Terms) -> io::Result<()> {
+    let found = path.metadata()?;
+    let uid = terms.uid.filter(|uid| *uid != found.uid());
+    let gid = terms.gid.filter(|gid| *gid != found.gid());
+    if uid.or(gid).is_some() {
+        chown(path, uid, gid)?;
+    }
+    let mode = terms
+        .mode
+        .map(u32::from)
+        .filter(|mode| *mode != found.mode() & 0o7777);
+    mode.map_or(Ok(()), |mode| {
+        fs::set_permissions(path, Permissions::from_mode(mode))
+    })
 }

@@ -3,7 +3,7 @@
 //! The calls of an engine are not enough: one that crashes returns nothing, and none learns of a takeover.
 
 use super::{
-    engine::{Container, Engine, forget_removed},
+    engine::{Container, Engine, end_evictions},
     error::Error,
     marks::{Mark, Use},
     options::Options,
@@ -100,11 +100,18 @@ impl Round<'_> {
         }
         let mut marks = store.marks.all()?;
         marks.retain(|mark| mark.machine == store.marks.machine);
-        let answers =
-            Engine::running().filter_map(|engine| Some((engine, engine.containers().ok()?)));
+        // Podman needs no daemon, and so can answer before its first run in this boot.
+        let is_marked = marks
+            .iter()
+            .any(|mark| mark.kind == Use::Named(Engine::Podman));
+        let engines =
+            BTreeSet::from_iter(Engine::running().chain(is_marked.then_some(Engine::Podman)));
+        let answers = engines
+            .into_iter()
+            .filter_map(|engine| Some((engine, engine.containers().ok()?)));
         let answers = BTreeMap::from_iter(answers);
         for (engine, all) in &answers {
-            forget_removed(*engine, all)?;
+            end_evictions(*engine, all)?;
         }
         let bound = store.bound()?;
         Ok(Round {
@@ -149,7 +156,9 @@ impl Round<'_> {
         let is_recorded = uses::is_recorded(name);
         for engine in self.answers.keys() {
             let is_named = self.present.contains_key(name)
-                && self.users(name).any(|one| one.engine == *engine);
+                && self
+                    .users(name)
+                    .any(|one| one.engine == *engine && one.may_run());
             // A recorded container may be newer than the engine's answer.
             if is_named != has_mark(&|mark| mark.kind == Use::Named(*engine))
                 && (is_named || !is_recorded)
@@ -180,15 +189,34 @@ impl Round<'_> {
     /// Stops the containers of a lost volume, and then ends its fence (V7).
     fn surrender(&self, lost: &Tenure) -> Result<(), Error> {
         self.evict(&lost.name)?;
-        let have_answered = Engine::running().all(|engine| self.answers.contains_key(&engine));
-        if have_answered && !self.store.bound()?.contains(&lost.name) {
-            self.store.ask(VolumeCall::Surrender(lost.volume))?;
-            tracing::info!(
-                name = lost.name,
-                "this machine no longer uses a volume that has moved"
-            );
-        }
-        Ok(())
+        // An engine that starts late would start the containers that this round cannot see.
+        let is_named = |engine: Engine| {
+            let mut own = self.marks.iter().filter(|mark| mark.volume == lost.name);
+            own.any(|mark| mark.kind == Use::Named(engine))
+        };
+        let mut silent = Engine::ALL
+            .into_iter()
+            .filter(|engine| !self.answers.contains_key(engine));
+        let why = match silent.find(|engine| is_named(*engine)) {
+            Some(engine) => format!(
+                "{} has a container for it, and does not answer",
+                engine.program()
+            ),
+            None if self.store.bound()?.contains(&lost.name) => {
+                "a program binds its directory".to_owned()
+            }
+            None => {
+                self.store.ask(VolumeCall::Surrender(lost.volume))?;
+                tracing::info!(
+                    name = lost.name,
+                    "this machine no longer uses a volume that has moved"
+                );
+                return Ok(());
+            }
+        };
+        Err(Error::Program(format!(
+            "it has moved, and stays fenced while {why}"
+        )))
     }
 
     /// Claims a volume that a container has got without a claim, as after an upgrade or a restart by Podman.

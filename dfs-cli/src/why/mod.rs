@@ -4,15 +4,19 @@ mod facts;
 mod holders;
 
 use crate::{
-    admin::{Admin, ask},
+    admin::{Admin, PAGE_TIMEOUT, ask, if_offered},
     args,
     failure::{Failure, machine},
     mounts,
     place::{self, Place},
+    setup::own_name,
     status::check_reach,
     text::{print, printable, verbatim},
 };
-use dfs_proto::attr::FileKind;
+use dfs_proto::{
+    attr::FileKind,
+    service::{Fact, QuotaStatus, Wanted},
+};
 use facts::Facts;
 use serde_json::json;
 use std::{io::Write, time::Duration};
@@ -46,6 +50,34 @@ pub(crate) async fn run(args: &args::Shown, out: &mut dyn Write) -> Result<(), F
     failed
 }
 
+/// Describes those of the `quotas` that are volumes of other machines.
+async fn foreign_volumes(admin: &Admin, quotas: &[QuotaStatus]) -> Result<Vec<String>, Failure> {
+    if quotas.is_empty() {
+        return Ok(Vec::new());
+    }
+    let facts = if_offered(
+        admin
+            .facts(Wanted::only(&[Fact::Volumes]), PAGE_TIMEOUT)
+            .await,
+    )?;
+    let volumes = facts
+        .flatten()
+        .and_then(|facts| facts.volumes)
+        .into_iter()
+        .flatten();
+    let above = volumes.filter(|one| quotas.iter().any(|quota| quota.directory == one.directory));
+    let owners = above
+        .filter_map(|one| one.owner)
+        .filter(|owner| *owner != own_name());
+    let describe = |owner: String| {
+        format!(
+            "its volume belongs to {}, so other machines can only read it",
+            printable(owner.as_bytes())
+        )
+    };
+    Ok(owners.map(describe).collect())
+}
+
 /// Diagnoses a path. Requires a reachable master.
 async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failure> {
     let admin = Admin::of_place(place, within).await?;
@@ -54,9 +86,8 @@ async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failur
     let attr = admin.find_present(place, true).await?;
     let mut facts = Facts::of(&condition.status, attr.policy);
     let shown = printable(&place.path);
-    for quota in ask!(admin, &shown, quotas_of(attr.inode)).await? {
-        facts.quota(&quota);
-    }
+    let quotas = ask!(admin, &shown, quotas_of(attr.inode)).await?;
+    quotas.iter().for_each(|quota| facts.quota(quota));
     let mut from = 0;
     while attr.kind == FileKind::File && from < attr.size {
         let Some(layout) = ask!(admin, "the layout", layout(attr.inode, from)).await? else {
@@ -71,6 +102,7 @@ async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failur
     let mut sentences = mounts::waiting(place.mounted.as_deref(), Some(attr.inode)).await;
     let found = holders::find(&admin, place, attr.inode).await?;
     sentences.extend(holders::obstacles(&found, place));
+    sentences.extend(foreign_volumes(&admin, &quotas).await?);
     sentences.extend(facts.sentences(sentences.is_empty()));
     sentences.extend(holders::notes(&found, attr.kind == FileKind::File));
     Ok(sentences)

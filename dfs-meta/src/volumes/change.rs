@@ -128,6 +128,7 @@ fn claim(
             }
             row.fenced.push(Former {
                 holder,
+                name: row.name.clone(),
                 binds_mount,
             });
         }

@@ -95,10 +95,13 @@ pub fn tenure(read: &impl Rows, caller: &Holder, volume: InodeId) -> Result<Tenu
     let row = read.row::<VolumeRow>(volume)?;
     let standing = row.as_ref().map(|row| standing(read, caller, row));
     let standing = standing.transpose()?.unwrap_or(Standing::Plain);
-    let VolumeRow { name, last, .. } = row.unwrap_or_default();
+    let VolumeRow {
+        name, last, fenced, ..
+    } = row.unwrap_or_default();
+    let own = fenced.into_iter().find(|former| former.binds(caller));
     Ok(Tenure {
         volume,
-        name,
+        name: own.map_or(name, |former| former.name),
         standing,
         moved_to: last
             .filter(|last| !caller.is_mount_of(last))

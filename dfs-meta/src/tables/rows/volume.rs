@@ -23,6 +23,8 @@ pub struct Holder {
 pub struct Former {
     /// The owner.
     pub holder: Holder,
+    /// The name by which its containers know the volume.
+    pub name: String,
     /// Whether the fence also binds the later sessions of its mount.
     pub binds_mount: bool,
 }
@@ -76,12 +78,13 @@ mod tests {
             is_held: true,
             fenced: vec![Former {
                 holder: holder(3),
+                name: "d".to_owned(),
                 binds_mount: true,
             }],
             since: 6,
             dropped_before: 7,
         };
-        let value = "01026462000102016801700109010103016801700109010607";
+        let value = "010264620001020168017001090101030168017001090164010607";
         golden::check(InodeId(5), &row, "750000000000000005", value);
     }
 }

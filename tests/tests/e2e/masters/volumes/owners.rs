@@ -88,6 +88,7 @@ mod waiting_as_root {
         let refusal = a.fails(&call("Mount", ""), "belongs to b");
         assert!(refusal.contains("dfs volumes take db"), "{refusal}");
 
+        a.ok("dfs why mnt/dfs/volumes/db/log | grep 'belongs to b'");
         a.ok("dfs volumes take db");
         assert_eq!(working(&b, ALL_CALLS), "other");
         has_only_the_synced_log(&a);
@@ -129,6 +130,26 @@ mod waiting_as_root {
         b.host().find(a.host());
         b.until("test -e worked");
         assert_eq!(b.ok("cat worked"), "");
+        stop_container(&b);
+    }
+
+    #[test]
+    fn only_a_rollback_that_succeeds_takes_a_volume_and_the_fence_keeps_its_name() {
+        let (_machines, [a, b]) = pair();
+        a.ok("dfs snapshot create good");
+        b.host().lose(a.host());
+        a.fails(
+            "dfs volumes restore db --at mistyped",
+            "nothing was changed",
+        );
+        assert_eq!(listed(&a, "db")["owner"], "b");
+        a.ok("dfs volumes restore db --at good; dfs volumes take $(ls mnt/dfs/volumes | grep before)");
+        b.host().find(a.host());
+        assert_eq!(working(&b, ALL_CALLS), "other");
+        b.until(&format!(
+            "({} || true) | grep 'must stop first'",
+            call("Mount", "")
+        ));
         stop_container(&b);
     }
 

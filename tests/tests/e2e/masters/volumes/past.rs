@@ -18,11 +18,11 @@ mod waiting_as_root {
 
     #[test]
     fn a_rollback_keeps_the_options_and_can_be_undone() {
-        let (_machines, a) = volume(r#""size": "1G", "copies": "1", "uid": "7""#);
+        let (_machines, a) = volume(r#""size": "1G", "copies": "1", "uid": "5""#);
         a.ok(&format!(
             "echo old > {DB}/rows; dfs snapshot create good; echo new > {DB}/rows; touch {DB}/more"
         ));
-        a.ok(&call("Mount", ""));
+        a.ok(&format!("dfs volumes set db uid=7; {}", call("Mount", "")));
         a.fails("dfs volumes restore db --at good", "stop it");
         a.ok("dfs volumes restore db --at good --as copy");
         a.fails("dfs volumes restore db --at good --as copy", "exists");
@@ -31,6 +31,7 @@ mod waiting_as_root {
             "dfs volumes restore db --at 2020-01-01",
             "nothing was changed",
         );
+        a.ok("dfs volumes take db");
         let said = a.ok("dfs volumes restore db --at good");
         for name in ["db", "copy"] {
             let found = a.ok(&format!(

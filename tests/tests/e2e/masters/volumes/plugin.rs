@@ -64,6 +64,14 @@ mod as_root {
         assert_eq!(listed(&a, "db")["bytes_max"], 1 << 30);
         a.fails("dfs volumes import ./db", "--as");
         a.fails("dfs volumes import ./db --as wrong -o copies=0", "copies");
+        a.fails(
+            "head -c 2M /dev/zero > db/large; dfs volumes import ./db --as small -o size=1MiB",
+            "quota exceeded",
+        );
+        a.fails(
+            &format!("dfs volumes import {DB} --as twin"),
+            "restore NAME --as",
+        );
         assert_eq!(a.ok("ls mnt/dfs/volumes").trim(), "db");
     }
 

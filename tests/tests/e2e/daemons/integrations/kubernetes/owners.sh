@@ -37,23 +37,17 @@ has_had 1
 kubectl patch deployment db -p '{"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}}'
 await has_had 2
 
-# The mount of b is silent, and its pod stays.
-old=$(kubectl get pod -l app=db -o name)
-kubectl label "$old" app-
-mount=$(on b pgrep -f 'dfs-fuse.* --host b')
-# shellcheck disable=SC2086
-on b kill -STOP $mount
-kubectl scale deployment db --replicas 0
+# The mount of b is silent. Its pod has a write in flight, and ends only after the mount's return.
+kubectl patch deployment db -p '{"spec": {"strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}}}}'
+mapfile -t mount < <(on b pgrep -f 'dfs-fuse.* --host b')
+on b kill -STOP "${mount[@]}"
 move a
-kubectl scale deployment db --replicas 1
 await has_had 3
-# shellcheck disable=SC2086
-on b kill -CONT $mount
-await says failed kubectl logs "$old"
 says 'b has lost' dfs volumes list
-kubectl delete "$old"
+on b kill -CONT "${mount[@]}"
 is_unfenced() { local listed; listed=$(dfs volumes list) && [[ $listed != *fenced* ]]; }
 await is_unfenced
+kubectl patch deployment db -p '{"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}}'
 move b
 await has_had 4
 [ "$(writers | sort -u | wc -l)" = 4 ]

@@ -23,27 +23,43 @@ await sql alpha 'create table orders(note text primary key)'
 add alpha local
 on alpha 'grep -v name: new.yaml > compose.yaml'
 says 'dfs volumes import shop_data' on alpha 'dfs volumes list'
-says 'a container uses shop_data' on alpha 'dfs volumes import shop_data'
+for source in shop_data /var/lib/docker/volumes/shop_data/_data; do
+    says 'a container uses these files' on alpha "dfs volumes import $source --as orders"
+done
 follow guides/databases.md 1 2
 on alpha 'mv new.yaml compose.yaml'
 follow guides/databases.md 3 4
 grep -E '^orders +alpha .* 20.0 GiB' output
 add alpha dfs
-on alpha sync
+on alpha 'systemctl disable -q docker docker.socket; sync'
+policy() { on "$1" 'docker inspect -f {{.HostConfig.RestartPolicy.Name}} $(docker ps -aq)'; }
 says 'belongs to alpha' on beta 'docker run --rm -v orders:/data postgres:17'
 
 unplug alpha
 follow guides/databases.md 5
 add beta failover
+# Docker starts late, when the volume is free again.
 boot alpha
-await on alpha 'journalctl -u dfs-volumes -u dfs-containers | grep "has lost its volume"'
+await on alpha 'journalctl -u dfs-volumes | grep "stays fenced while docker"'
+on beta 'docker-compose -p shop stop'
+on alpha 'systemctl start docker'
+await says no policy alpha
+await on alpha 'journalctl -u dfs-volumes | grep "no longer uses"'
+on alpha 'systemctl restart docker'
 stopped alpha
+on beta 'docker-compose -p shop start'
 healthy
 follow guides/databases.md 6 8
 add alpha back
 follow guides/databases.md 9 10
 await stopped alpha
 has beta 'local dfs failover back'
+await says no policy alpha
+on beta 'docker-compose -p shop stop'
+on alpha 'docker-compose -p shop start'
+await says unless-stopped policy alpha
+on alpha 'docker-compose -p shop down'
+on beta 'docker-compose -p shop start'
 
 follow guides/databases.md 11
 add beta mistake

@@ -25,38 +25,38 @@ missing() { local acknowledged found; acknowledged=$(cat "$1".{alpha,beta} | sor
 
 from=alpha to=beta causes=(power link freeze planned)
 touch {db,redis}.{alpha,beta}
-start $from
-await sql $from 'create table orders(id uuid primary key default gen_random_uuid())'
+start "$from"
+await sql "$from" 'create table orders(id uuid primary key default gen_random_uuid())'
 client alpha & client beta &
 for move in $(seq 0 $((${MOVES:-4} - 1))); do
     # Each cause strikes both servers.
     cause=${causes[(move + move / 4) % 4]}
-    writes $from
+    writes "$from"
     began=$SECONDS
     case $cause in
-        power) unplug $from ;;
-        link) link $from down ;;
-        freeze) freeze $from 1 ;;
-        planned) on $from 'docker stop db redis' > /dev/null ;;
+        power) unplug "$from" ;;
+        link) link "$from" down ;;
+        freeze) freeze "$from" 1 ;;
+        planned) on "$from" 'docker stop db redis' > /dev/null ;;
     esac
-    start $to
-    writes $to 0
+    start "$to"
+    writes "$to" 0
     resumed=$((SECONDS - began))
     case $cause in
-        power) boot $from ;;
-        link) link $from up ;;
-        freeze) freeze $from 0 ;;
+        power) boot "$from" ;;
+        link) link "$from" up ;;
+        freeze) freeze "$from" 0 ;;
     esac
-    await on $to "dfs volumes list > listed; ! grep fenced listed"
-    await silent on $from 'docker ps -q'
+    await on "$to" "dfs volumes list > listed; ! grep fenced listed"
+    await silent on "$from" 'docker ps -q'
     healthy
-    writes $to
-    on $from 'docker rm db redis' > /dev/null
-    silent missing db sql $to 'select id from orders'
-    silent missing redis redis $to smembers orders
-    sound $to
+    writes "$to"
+    on "$from" 'docker rm db redis' > /dev/null
+    silent missing db sql "$to" 'select id from orders'
+    silent missing redis redis "$to" smembers orders
+    sound "$to"
     echo "move $((move + 1)), $cause of $from: writes resumed after $resumed s; $(cat db.* | wc -l) rows and $(cat redis.* | wc -l) members are there"
     read -r from to <<< "$to $from"
 done
 touch over
-on $from 'docker stop db redis; redis-check-aof /mnt/dfs/volumes/redis/appendonlydir/*.manifest; test ! -e /mnt/dfs/dfs-conflicts'
+on "$from" 'docker stop db redis; redis-check-aof /mnt/dfs/volumes/redis/appendonlydir/*.manifest; test ! -e /mnt/dfs/dfs-conflicts'
