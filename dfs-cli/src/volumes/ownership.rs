@@ -100,6 +100,14 @@ impl Store {
         }
     }
 
+    /// Whether another machine has had the volume since this one.
+    pub(super) fn has_moved(&self, name: &str) -> Result<bool, Error> {
+        let mut held = volume::held(&self.directory)?.into_iter().flatten();
+        let tenure = self.ask(VolumeCall::Inspect(self.find(name)?))?;
+        Ok(tenure.is_some_and(|one| one.moved_to.is_some())
+            || held.any(|one| one.name == name && one.standing == Standing::Lost))
+    }
+
     /// Whether a container of this machine has the volume, or is about to get it.
     pub(super) fn is_used(&self, name: &str) -> Result<bool, Error> {
         Ok(uses::is_recorded(name) || self.bound()?.contains(name))

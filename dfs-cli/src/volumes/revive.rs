@@ -11,14 +11,14 @@ use super::{
     programs::output,
     settings::{self, SOCKET},
     store::Store,
+    uses::Pending,
 };
 use crate::{
     failure::Failure,
     mounts::{self, Mount},
 };
 use chrono::DateTime;
-use dfs_host::volume;
-use dfs_proto::volume::{Standing, VolumeCall};
+use dfs_proto::volume::Force;
 use nix::{
     errno::Errno,
     sys::statfs::{FUSE_SUPER_MAGIC, statfs},
@@ -122,25 +122,17 @@ impl Container {
             .then_some(verb)
     }
 
-    /// One of its volumes that another machine has had since this one.
-    fn moved_volume(&self) -> Result<Option<&str>, Error> {
-        for name in self.volumes("dfs") {
-            let store =
-                Store::at(settings::directory().map_err(|why| Error::Program(why.to_string()))?);
-            let mut held = volume::held(&store.directory)?.into_iter().flatten();
-            let tenure = store.ask(VolumeCall::Inspect(store.find(name)?))?;
-            if tenure.is_some_and(|one| one.moved_to.is_some())
-                || held.any(|one| one.name == name && one.standing == Standing::Lost)
-            {
-                return Ok(Some(name));
-            }
-        }
-        Ok(None)
-    }
-
+    /// Claims its volumes first, because Podman restarts a container without a call to the plugin.
     fn revive(&self, verb: &str) -> Result<(), Error> {
-        if let Some(volume) = self.moved_volume()? {
-            return self.evict(volume);
+        let mut claims = Vec::new();
+        for name in self.volumes("dfs") {
+            let directory = settings::directory().map_err(|why| Error::Program(why.to_string()))?;
+            let store = Store::at(directory);
+            if store.has_moved(name)? {
+                return self.evict(name);
+            }
+            claims.push(Pending::begin(name, "revival")?);
+            store.await_claim(name, Force::IfSilent)?;
         }
         self.engine.call([verb, self.id()])?;
         tracing::info!(

@@ -221,12 +221,10 @@ impl Round<'_> {
 
     /// Claims a volume that a container has got without a claim, as after an upgrade or a restart by Podman.
     fn catch_up(&self, name: &str) -> Result<(), Error> {
-        let (Some(lock), Some(volume)) = (self.store.try_lock(name)?, self.store.lookup(name)?)
-        else {
+        let (Some(lock), Some(_)) = (self.store.try_lock(name)?, self.store.lookup(name)?) else {
             return Ok(());
         };
-        let tenure = self.store.ask(VolumeCall::Inspect(volume))?;
-        let has_moved = tenure.is_some_and(|one| one.moved_to.is_some());
+        let has_moved = self.store.has_moved(name)?;
         // The only owner that this claim can meet is an earlier session of this mount.
         match (!has_moved).then(|| self.store.claim(name, Force::IfSilent, &lock)) {
             None | Some(Err(Error::Owned { .. })) => self.evict(name),

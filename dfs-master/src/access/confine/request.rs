@@ -88,9 +88,7 @@ impl Bounds<'_> {
                 self.inward(&mut request.base);
                 return super::admin::limit(self, &mut request.asker).map(|()| None);
             }
-            Call::Volume { session, call } => {
-                return self.admit_volume(*session, *call).map(|()| None);
-            }
+            Call::Volume { session, call } => return self.admit_volume(*session, *call),
             Call::Survey { request, .. } => return Ok(self.admit_survey(request)),
             Call::Watch { request, .. } => return Ok(self.admit_watch(request)),
             Call::Late { session, late } => return self.admit_late(*session, late).map(|()| None),
@@ -133,13 +131,17 @@ impl Bounds<'_> {
     }
 
     /// Only root may use volumes, and only those inside the subtree. A lost one may have been removed.
-    fn admit_volume(self, session: SessionId, call: VolumeCall) -> Result<(), FsError> {
+    fn admit_volume(
+        self,
+        session: SessionId,
+        call: VolumeCall,
+    ) -> Result<Option<InodeId>, FsError> {
         self.check_writable()?;
         let (mut volume, view) = match call {
             _ if self.rights.squash => {
                 return Err(FsError::Denied("this identity squashes root".to_owned()));
             }
-            VolumeCall::List(_) => return Ok(()),
+            VolumeCall::List(_) => return Ok(None),
             VolumeCall::Inspect(volume)
             | VolumeCall::Define(volume, _)
             | VolumeCall::Claim(volume, _)
@@ -147,8 +149,8 @@ impl Bounds<'_> {
             | VolumeCall::Surrender(volume) => (volume, self.leader.reader.view_tables()),
         };
         match fence::tenure(&view, &Holder::of(&view, session)?, volume)?.standing {
-            Standing::Owned | Standing::Lost => Ok(()),
-            _ => self.admit(&mut volume, Need::Own),
+            Standing::Owned | Standing::Lost => Ok(None),
+            _ => self.admit(&mut volume, Need::Own).map(|()| None),
         }
     }
 

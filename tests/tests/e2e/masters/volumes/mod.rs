@@ -29,7 +29,7 @@ fn listed(machine: &Machine, name: &str) -> Value {
     let all = machine.json("volumes list");
     let found = all
         .as_array()
-        .unwrap()
+        .expect("is a list")
         .iter()
         .find(|one| one["name"] == name);
     found.expect(name).clone()
