@@ -83,6 +83,11 @@ impl OpenFile {
             return locked;
         }
         self.file.log_open().await?;
+        if wish.kind == LockKind::Shared {
+            self.file
+                .write_back_before_unlock(wish.owner, wish.range)
+                .await;
+        }
         self.send_dirty().await;
         let (attr, source) = self.file.lock(self.number(), wish).await?;
         if self.is_released() {
@@ -155,6 +160,7 @@ impl OpenFile {
         if self.unlock_now(owner, range).is_some() {
             return Ok(());
         }
+        self.file.write_back_before_unlock(owner, range).await;
         // If this client is fenced later, the next holder must still find all that was done under
         // the lock: a database's pages, and the removal of its journal.
         let writes = self.file.writes();

@@ -47,6 +47,8 @@ impl File {
         let leased = self.is_leased();
         let mut state = self.state.lock();
         state.lease.begin_recall();
+        // The next holder of a lock must find what was stored to a mapping under it.
+        let bytes = bytes || self.locks.take_were_kept() && state.mapping != Mapping::Impossible;
         // The pages of a closed file are unused until the next open, which validates them.
         if bytes && state.handles > 0 {
             state.pages.begin_invalidation(leased);

@@ -14,7 +14,7 @@ use dfs_proto::{
     extent::FileRange,
     id::SessionId,
     session::{
-        LockWish,
+        LockKind, LockWish,
         locks::{self, Span, conflict},
     },
 };
@@ -104,6 +104,22 @@ impl Book {
     /// Whether any owner may hold locks.
     pub(super) fn any(&self) -> bool {
         self.owners.values().any(|entry| entry.holds)
+    }
+
+    /// Whether the locks are delegated to this client.
+    pub(super) fn is_kept(&self) -> bool {
+        matches!(self.authority, Authority::Here { .. })
+    }
+
+    /// Whether an owner holds an exclusive lock on any part of `range`.
+    pub(super) fn is_exclusive(&self, owner: u64, range: FileRange) -> bool {
+        let spans = self
+            .owners
+            .get(&owner)
+            .into_iter()
+            .flat_map(|entry| &entry.spans);
+        (spans.filter(|span| span.kind == LockKind::Exclusive))
+            .any(|span| !span.range.overlap(range).is_empty())
     }
 
     /// Whether the master has confirmed the end of every lock.

@@ -1,13 +1,18 @@
 //! Delegated locks: decided locally, and handed back to the master before another client may lock.
 
 use super::{book::Book, change::is_unanswered};
-use crate::{error::Error, file::state::File};
+use crate::{
+    error::Error,
+    file::state::{ALL, File},
+};
 use dfs_proto::{
     change::Change,
     error::FsError,
     extent::FileRange,
     session::{LockHeld, LockOwner, LockWish},
 };
+use futures::StreamExt;
+use std::sync::atomic::Ordering;
 
 impl File {
     /// Locks locally under a delegation; returns whether there was no conflict.
@@ -61,6 +66,21 @@ impl File {
         let state = self.state.lock();
         if state.has_write_lease() && state.lease.granted() == lease && !state.errors.is_lost() {
             self.locks.book.lock().keep();
+            self.locks.were_kept.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Has the kernel write back the mapped pages, if an owner is about to end an exclusive lock at the master.
+    ///
+    /// The kernel does that only while it drops them. Under a delegation, the recall does it.
+    pub(crate) async fn write_back_before_unlock(&self, owner: u64, range: FileRange) {
+        let is_exclusive = self.locks.book.lock().is_exclusive(owner, range);
+        if is_exclusive
+            && self.may_be_mapped()
+            && self.here(|book| book.is_kept().then_some(())).is_none()
+        {
+            let blocked = self.core.cache_holder.forget_pages(self.inode, ALL);
+            blocked.count().await;
         }
     }
 

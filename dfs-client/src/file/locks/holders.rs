@@ -50,6 +50,8 @@ pub(crate) struct Locks {
     pub(super) outlast_loss: AtomicBool,
     /// Another client has taken locks that were held here. The book retains them for a successor.
     are_lost: AtomicBool,
+    /// A delegation has begun since the last recall, so mapped pages may have been changed under a lock that has ended.
+    pub(super) were_kept: AtomicBool,
     /// The exclusive locks that the master has granted.
     granted: AtomicU32,
     /// The number of further blocking requests that join the queue first.
@@ -133,6 +135,11 @@ impl Locks {
     /// Whether any owner may hold locks.
     pub(crate) fn any(&self) -> bool {
         self.ever() && self.book.lock().any()
+    }
+
+    /// Whether a delegation has begun since the last call.
+    pub(crate) fn take_were_kept(&self) -> bool {
+        self.were_kept.swap(false, Ordering::Relaxed)
     }
 
     /// Whether unsent changes may rely on a lock of this file.

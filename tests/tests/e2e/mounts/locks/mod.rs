@@ -277,6 +277,42 @@ fn a_counter_under_a_lock_loses_no_increment() {
 }
 
 #[test]
+fn stores_to_a_mapping_pass_with_its_lock() {
+    const TURNS: &str = "
+import fcntl, mmap, os, sys
+files = [open(path, 'r+b') for path in sys.argv[1:]]
+maps, count = [mmap.mmap(file.fileno(), 0) for file in files], 0
+# A long run on one mount gets the delegation.
+for run in [1, 1, 1, 30, 1, 30, 30, 2, 2]:
+    files.reverse(); maps.reverse()
+    for turn in range(run):
+        fcntl.lockf(files[0], fcntl.LOCK_EX)
+        assert maps[0][0] == count, (run, turn, maps[0][0], count)
+        maps[0][0] = count = count + 1
+        fcntl.lockf(files[0], fcntl.LOCK_SH if turn % 2 else fcntl.LOCK_UN)
+        fcntl.lockf(files[0], fcntl.LOCK_UN)
+# Now the recall of a delegation meets the holder in the middle of its turn.
+child = os.fork()
+file, memory = files[child == 0], maps[child == 0]
+for turn in range(200):
+    fcntl.lockf(file, fcntl.LOCK_EX)
+    memory[8:10] = (int.from_bytes(memory[8:10], 'big') + 1).to_bytes(2, 'big')
+    fcntl.lockf(file, fcntl.LOCK_UN)
+if child:
+    os.wait(); fcntl.lockf(file, fcntl.LOCK_SH)
+    assert int.from_bytes(memory[8:10], 'big') == 400, memory[8:10]
+";
+    let cluster = cluster(2);
+    let paths = paths(&cluster, "mapped");
+    std::fs::write(&paths[0], [0; 8192]).expect("writes");
+    shell::ok(&format!(
+        "python3 -c \"{TURNS}\" {:?} {:?}",
+        paths[0], paths[1]
+    ));
+    cluster.end();
+}
+
+#[test]
 fn locks_outlive_a_restart_of_the_master() {
     let mut cluster = cluster(2);
     cluster.announce(logs::MASTER_DOWN);
