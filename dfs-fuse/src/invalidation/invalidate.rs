@@ -320,7 +320,7 @@ impl CacheHolder for Invalidator {
             shared.invalidate_listings(listed, NAMES_WAIT).await;
             let queue = |(parent, names)| shared.name_soon(parent, names);
             let queued = names.into_iter().map(queue).collect();
-            shared.await_names(queued, || NAMES_WAIT).await;
+            shared.await_names(queued, |_| NAMES_WAIT).await;
         })
     }
 

@@ -14,11 +14,12 @@ use crate::invalidation::{
 };
 use dfs_proto::{id::InodeId, name::Name};
 use std::{sync::Arc, thread, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Replaces [`NAME_WAIT`] while this mount changes another directory or a file. A rename, link or removal
-/// that waits for that one's lock holds its own directory without a request.
+/// that waits for that one's lock holds its own directory without a request. It cannot hold a directory
+/// in which a lookup or listing is pending, because those share the directory's lock.
 const CHANGING_WAIT: Duration = Duration::from_millis(50);
 
 /// Interval between checks whether a directory is held.
@@ -100,22 +101,38 @@ impl Shared {
 
     /// Waits for the jobs of a recall, except in directories that are or become held.
     pub(super) async fn await_recalled(&self, jobs: Vec<Arc<Job>>) {
-        let within = || match self.is_changing() {
-            true => CHANGING_WAIT,
-            false => NAME_WAIT,
+        let mut read_at = None;
+        let within = |directory| {
+            if self
+                .handoff
+                .get()
+                .is_some_and(|all| all.waits_in(directory))
+            {
+                read_at = Some(Instant::now());
+            }
+            let is_unread = read_at.is_none_or(|at| at.elapsed() >= CHANGING_WAIT);
+            match is_unread && self.is_changing() {
+                true => CHANGING_WAIT,
+                false => NAME_WAIT,
+            }
         };
         self.await_names(jobs, within).await;
     }
 
     /// Like [`Shared::await_recalled`]. Only the time in which the kernel blocks the jobs counts towards `within`.
-    pub(super) async fn await_names(&self, jobs: Vec<Arc<Job>>, within: impl Fn() -> Duration) {
+    pub(super) async fn await_names(
+        &self,
+        jobs: Vec<Arc<Job>>,
+        mut within: impl FnMut(InodeId) -> Duration,
+    ) {
         let (mut blocked, mut expired) = (Duration::ZERO, None);
         for job in jobs {
             let is_held = || self.names.queue.lock().is_held(job.parent);
             while !is_held() && timeout(HELD_POLL, job.done.cancelled()).await.is_err() {
                 if job.sender.is_blocked().unwrap_or_else(|| self.is_stuck()) {
                     blocked += HELD_POLL;
-                    expired = expired.or(Some(within()).filter(|within| blocked >= *within));
+                    expired =
+                        expired.or(Some(within(job.parent)).filter(|within| blocked >= *within));
                     if expired.is_some() {
                         break;
                     }
@@ -181,7 +198,6 @@ mod tests {
     };
     use dfs_client::CacheHolder;
     use dfs_host::{board::Board, clock::SystemClock};
-    use tokio::time::Instant;
 
     /// No thread serves the queue, as if the kernel had locked the directory.
     #[tokio::test(start_paused = true)]
@@ -216,7 +232,17 @@ mod tests {
         let _lookup = waits(Verb::Lookup);
         assert!(timeout(CHANGING_WAIT * 4, &mut recall).await.is_err());
         let _write = waits(Verb::Write);
-        assert!(timeout(CHANGING_WAIT, &mut recall).await.is_ok());
+        let inside = pending.write(Request {
+            verb: Verb::Lookup,
+            inode: InodeId(7),
+        });
+        assert!(timeout(CHANGING_WAIT * 4, &mut recall).await.is_err());
+        drop(inside);
+        assert!(
+            timeout(CHANGING_WAIT + HELD_POLL, &mut recall)
+                .await
+                .is_ok()
+        );
     }
 
     /// The thread of the test stands for one that an overloaded machine hardly runs.
