@@ -357,7 +357,7 @@ def isolate(options: argparse.Namespace) -> int:
     if group.parent == CGROUPS:
         (CGROUPS / "cgroup.subtree_control").write_text("+io")
     group.mkdir()
-    namespaces = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+    namespaces = ["env", "DFS_FUSE_SUPERVISED=true", "unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
     reaper, code = ["bash", "-c", '"$@"; exit', "bash"], 1
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:

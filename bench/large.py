@@ -251,7 +251,7 @@ def isolate(options: argparse.Namespace) -> int:
     """Runs this program again in namespaces, with which all daemons, mounts and the loop device end."""
     name = f"dfs-large-{os.getpid()}"
     options.folder.mkdir(parents=True, exist_ok=True)
-    namespaces = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+    namespaces = ["env", "DFS_FUSE_SUPERVISED=true", "unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
     reaper = ["bash", "-c", '"$@"; exit', "bash"]
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:

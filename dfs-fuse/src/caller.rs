@@ -24,9 +24,6 @@ const HIDDEN_WAIT: Duration = Duration::from_secs(20);
 /// How often the mount looks whether a caller has begun to wait.
 const SLEEP_LOOKS: u32 = 4;
 
-/// The flag of an exiting thread in field 9 of proc_pid_stat(5).
-const PF_EXITING: u32 = 4;
-
 /// The signals whose default action ends no process.
 const HARMLESS: [c_int; 8] = [
     libc::SIGCHLD,
@@ -123,9 +120,7 @@ impl Caller {
             if is_killed(&status) {
                 return;
             }
-            let stat = procfs::read(self.thread, "stat").unwrap_or_default();
-            let flags = procfs::stat_field(&stat, 9).and_then(|flags| flags.parse::<u32>().ok());
-            if flags.is_some_and(|flags| flags & PF_EXITING != 0) {
+            if is_exiting(&status) {
                 exiting += POLL_INTERVAL;
             }
         }
@@ -155,6 +150,19 @@ fn pending(status: &str) -> u128 {
 fn is_killed(status: &str) -> bool {
     let survived = mask(status, "SigCgt") | mask(status, "SigIgn") | mask_of(&HARMLESS);
     pending(status) & !survived != 0
+}
+
+/// Whether the thread of this proc_pid_status(5) exits: it gives up its memory before it closes its files.
+///
+/// `stat` has a flag for that. But some kernels block its readers during an execve(2), which waits for the mount.
+fn is_exiting(status: &str) -> bool {
+    let field = |name| procfs::status_field(status, name);
+    // A thread of the kernel has no memory either. Before Linux 6.4, only its parent marks it.
+    let is_kernel = match field("Kthread") {
+        "" => field("PPid") == "2",
+        flag => flag == "1",
+    };
+    field("VmSize").is_empty() && !is_kernel
 }
 
 /// Whether a thread is asked to end, perhaps by a signal that it handles. `false` if /proc hides it.
@@ -196,6 +204,15 @@ pub(crate) fn only_checks() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_without_memory_is_exiting() {
+        let own = procfs::read("self", "status").unwrap();
+        assert!(!is_exiting(&own));
+        let lines = own.lines().filter(|line| !line.starts_with("Vm"));
+        assert!(is_exiting(&Vec::from_iter(lines).join("\n")));
+        assert!(!is_exiting("PPid:\t2\n") && !is_exiting("PPid:\t2\nKthread:\t1\n"));
+    }
 
     #[test]
     fn only_a_signal_that_ends_the_thread_kills_it() {

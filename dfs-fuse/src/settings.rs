@@ -1,11 +1,12 @@
 //! Mount settings, from flags, `DFS_FUSE_*` environment variables and a TOML file.
 
-use clap::Parser;
+use clap::{ArgGroup, Parser};
 use dfs_host::{
     logs::LogSettings,
     monitor::MetricsAddress,
     settings::{
-        Finding, parse_bytes, parse_master, parse_name, parse_path, parse_period, parse_timeout,
+        AS_OPTIONS, Finding, parse_bytes, parse_master, parse_name, parse_path, parse_period,
+        parse_timeout,
     },
 };
 use std::{path::PathBuf, time::Duration};
@@ -17,6 +18,10 @@ use std::{path::PathBuf, time::Duration};
 /// then detaches the directory, even if it is in use. A dead mount on the directory is replaced.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "dfs-fuse", version = dfs_host::version::get())]
+#[command(group = ArgGroup::new(AS_OPTIONS).multiple(true).args([
+    "op_timeout", "stop_timeout", "supervised", "unsent", "cache_bytes", "dirty_bytes", "read_ahead",
+    "threads", "task_threads", "clone_fd", "host", "log", "log_format",
+]))]
 pub struct Settings {
     /// The mount point; must exist and be empty
     pub dir: PathBuf,
@@ -41,10 +46,11 @@ pub struct Settings {
     /// Mount options as mount(8) passes them: ro, noatime, nodiratime, nosuid, nodev, noexec, nosymfollow,
     /// sync and their opposites, dirsync (no write-behind), nonempty (hide the directory's contents),
     /// owner_only or private (for this user only), plain_source (no `dfs@` in the mount table),
-    /// snapdir=NAME or none (the hidden directory of snapshots), at=SNAPSHOT,
+    /// snapdir=NAME or none (the hidden directory of snapshots), snapdir_all (it is in each directory,
+    /// also for system accounts), at=SNAPSHOT,
     /// notify (inotify events for the changes of other mounts), context=LABEL (for SELinux),
     /// map_user=LOCAL:CLUSTER and map_group=LOCAL:CLUSTER (swap two ids; repeatable),
-    /// sloppy (ignore unknown options). nosuid, nodev and relatime are the default; there is no
+    /// sloppy (ignore unknown options), and other settings as in op-timeout=30s. nosuid, nodev and relatime are the default; there is no
     /// strictatime
     #[arg(short = 'o', long = "options", value_delimiter = ',')]
     pub options: Vec<String>,
@@ -64,6 +70,10 @@ pub struct Settings {
     /// Time allowed for flushing dirty data at shutdown
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
     pub stop_timeout: Duration,
+
+    /// Use write-behind also in a container, because something stops this mount with SIGTERM before the container ends
+    #[arg(long)]
+    pub supervised: bool,
 
     /// Folder on this machine for changes that cannot be sent; the next mount on the same directory
     /// applies them [default: /var/lib/dfs/unsent for root, else ~/.local/state/dfs/unsent]

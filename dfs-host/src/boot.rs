@@ -4,18 +4,26 @@ use crate::{
     paths,
     procfs::{self, mounts},
 };
-use dfs_proto::mount::Starter;
+use dfs_proto::mount::{SNAPDIR, Starter};
 use std::{
     fs,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::LazyLock,
 };
 
 /// A number that differs for each boot of a machine.
 pub fn id() -> Option<u64> {
     let text = procfs::read("sys/kernel/random", "boot_id")?;
     u64::from_str_radix(text.replace('-', "").get(..16)?, 16).ok()
+}
+
+/// A name under which each directory of a mount has its snapshots, for `dfs diff`. No remote visitor can guess it.
+pub fn private_snapdir() -> Option<&'static str> {
+    static NAME: LazyLock<Option<String>> =
+        LazyLock::new(|| Some(format!("{SNAPDIR}-{:016x}", id()?)));
+    NAME.as_deref()
 }
 
 /// The instance of dfs-mount@.service for a mount point, escaped as by `systemd-escape -p`.

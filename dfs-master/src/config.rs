@@ -5,8 +5,8 @@ use dfs_host::{
     logs::LogSettings,
     monitor::MetricsAddress,
     settings::{
-        Finding, parse_address, parse_bytes, parse_duration, parse_listen, parse_master,
-        parse_path, parse_period, parse_socket,
+        Finding, parse_address, parse_bytes, parse_duration, parse_listen, parse_long_period,
+        parse_master, parse_path, parse_period, parse_socket,
     },
 };
 use dfs_proto::timing::Timing;
@@ -44,7 +44,8 @@ pub struct Settings {
     pub data: PathBuf,
 
     /// Where to listen: HOST:PORT (port 0 picks a free one) or unix:PATH; may be given several times.
-    #[arg(long, default_value = "127.0.0.1:7400", value_delimiter = ',', value_parser = parse_listen)]
+    /// Default: only the socket, and after `dfs init` also port 7400.
+    #[arg(long, value_delimiter = ',', value_parser = parse_listen)]
     pub listen: Vec<String>,
 
     /// Additional Unix socket to listen on; `none` disables it. Default: DATA/socket.
@@ -97,7 +98,7 @@ pub struct Settings {
     pub repair_after: Duration,
 
     /// How long a recovered master preserves blocks that it has no record of
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_period)]
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_long_period)]
     pub spare_unknown_for: Duration,
 
     /// Interval between snapshots while files change; `dfs snapshot keep` sets their retention

@@ -5,8 +5,8 @@ use dfs_host::{
     logs::LogSettings,
     monitor::MetricsAddress,
     settings::{
-        Finding, parse_address, parse_bytes, parse_listen, parse_master, parse_name, parse_path,
-        parse_period, parse_rate, parse_socket,
+        Finding, parse_address, parse_bytes, parse_listen, parse_long_period, parse_master,
+        parse_name, parse_path, parse_rate, parse_socket,
     },
 };
 use std::{path::PathBuf, time::Duration};
@@ -70,7 +70,7 @@ pub struct Settings {
     pub background_rate: Option<u64>,
 
     /// Period in which every block is read and verified once
-    #[arg(long, value_name = "TIME", default_value = "14d", value_parser = parse_period)]
+    #[arg(long, value_name = "TIME", default_value = "14d", value_parser = parse_long_period)]
     pub scrub_period: Duration,
 
     /// Accept empty data directories as new disks even if known disks of this minion are missing

@@ -15,6 +15,9 @@ pub const TARGET_BYTES_MAX: usize = 4095;
 /// Begins the temporary name of a file of `dfs put` or `dfs get`. Sixteen hexadecimal digits follow.
 pub const DRAFT_PREFIX: &str = ".dfs-draft-";
 
+/// The endings of the files that SQLite keeps beside a database.
+pub const LOGS: [&[u8]; 3] = [b"-wal", b"-shm", b"-journal"];
+
 /// The name of a directory entry: 1 to 255 bytes, without `/` and NUL, neither `.` nor `..`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Box<[u8]>);

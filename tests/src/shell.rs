@@ -144,10 +144,10 @@ fails() { ! "$@"; }
 "#;
 
 /// Like [`ok`], in its own mount, network and process namespaces. `$TOP` is the project's root, and
-/// `$DFS_BIN` holds the programs.
+/// `$DFS_BIN` holds the programs. The namespaces stand for a machine, so mounts use write-behind.
 pub fn ok_in_namespaces(script: &str) {
     ok(&format!(
-        "ulimit -S -v unlimited; export TOP='{}/..' DFS_BIN=$(dirname '{}')
+        "ulimit -S -v unlimited; export DFS_FUSE_SUPERVISED=true TOP='{}/..' DFS_BIN=$(dirname '{}')
          exec unshare --mount-proc --net --pid --kill-child setsid bash -euo pipefail -c '{}'",
         env!("CARGO_MANIFEST_DIR"),
         crate::process::binary("dfs").display(),

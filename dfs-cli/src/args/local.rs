@@ -57,6 +57,10 @@ pub(crate) struct Umount {
     /// Wait this long for programs to leave a busy mount, then flush their writes and disconnect them
     #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with_all = ["force", "lazy"])]
     pub(crate) grace: Option<Duration>,
+
+    /// For umount(8): do not wait for a mount that another mount namespace still has
+    #[arg(long, hide = true)]
+    pub(crate) leave_copies: bool,
 }
 
 #[derive(Debug, Args)]

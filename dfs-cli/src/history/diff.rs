@@ -88,9 +88,12 @@ impl Subject {
             .ancestors()
             .take_while(|at| at.starts_with(&self.point))
         {
-            let snapdir = at.join(&self.snapdir);
-            if visible(&snapdir)?.is_some_and(|found| found.ino() >> 63 == 1) {
-                found.push((snapdir, self.path.strip_prefix(at).expect("is an ancestor")));
+            let private = dfs_host::boot::private_snapdir().map(|name| at.join(name));
+            for snapdir in private.into_iter().chain([at.join(&self.snapdir)]) {
+                if visible(&snapdir)?.is_some_and(|found| found.ino() >> 63 == 1) {
+                    found.push((snapdir, self.path.strip_prefix(at).expect("is an ancestor")));
+                    break;
+                }
             }
         }
         Ok(found)

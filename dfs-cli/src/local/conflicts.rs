@@ -2,6 +2,7 @@
 //!
 //! All work goes through a mount with the rights of the files' writer, so the kernel checks each step.
 
+use super::belonging::would_mix;
 use crate::{
     args::{self, Settle},
     deadline::{self, in_time},
@@ -17,6 +18,7 @@ use dfs_proto::{
 use nix::unistd::{self, Gid, Uid, User};
 use serde_json::json;
 use std::{
+    collections::BTreeSet,
     ffi::{CString, OsStr},
     fs::{self, File},
     io::{self, ErrorKind, Read, Write},
@@ -29,6 +31,9 @@ use std::{
 
 /// The most bytes of a report that are printed.
 const REPORT_BYTES_MAX: u64 = 8192;
+
+/// The place of a file, or why it has none.
+type Place = Result<PathBuf, &'static str>;
 
 /// One writer's folder in a directory of conflicts.
 struct Folder {
@@ -86,16 +91,23 @@ impl Folder {
     }
 
     fn mirrored(&self, file: &Path) -> PathBuf {
-        self.home
-            .join(file.strip_prefix(&self.path).unwrap_or(file))
+        self.home.join(self.relative(file))
     }
 
-    /// The place of a file, or why it has none.
-    fn place(&self, file: &Path) -> Result<PathBuf, &'static str> {
-        let first = file
-            .strip_prefix(&self.path)
-            .ok()
-            .and_then(|rest| rest.iter().next()?.to_str());
+    fn relative<'a>(&self, file: &'a Path) -> &'a Path {
+        file.strip_prefix(&self.path).unwrap_or(file)
+    }
+
+    /// The leaves at or below `path`, each with its place if all are taken together.
+    fn places(&self, path: &Path) -> io::Result<Vec<(PathBuf, Place)>> {
+        let files = self.leaves(path)?;
+        let batch = BTreeSet::from_iter(files.iter().map(|file| self.relative(file)));
+        let placed = |file: &PathBuf| (file.clone(), self.place(file, &batch));
+        Ok(files.iter().map(placed).collect())
+    }
+
+    fn place(&self, file: &Path, batch: &BTreeSet<&Path>) -> Place {
+        let first = self.relative(file).iter().next().and_then(OsStr::to_str);
         if self.is_report(file) {
             Err("it lists changes that were not made; repeat those that you need, and discard it")
         } else if file
@@ -111,14 +123,19 @@ impl Folder {
             .is_some_and(|id| id.parse::<u64>().is_ok())
         {
             Err("its place is unknown; move it with mv")
+        } else if in_time(|| would_mix(self.relative(file), batch, &self.path, &self.home)) {
+            Err(
+                "it could damage its database or repository, which can return only whole and to a free place; \
+                 copy what you need to a new folder, or repeat the transaction or commit, and discard it",
+            )
         } else {
             Ok(self.mirrored(file))
         }
     }
 
-    fn take(&self, file: &Path, replace: bool) -> io::Result<()> {
+    fn take(&self, file: &Path, place: Place, replace: bool) -> io::Result<()> {
         let (place, source) = (
-            self.place(file).map_err(io::Error::other)?,
+            place.map_err(io::Error::other)?,
             fs::symlink_metadata(file)?,
         );
         let above = Vec::from_iter(file.ancestors().skip(1).take_while(|one| *one != self.path));
@@ -223,10 +240,10 @@ fn settle(
     let folder = Folder::around(path)
         .ok_or_else(|| io::Error::other("name a file that `dfs conflicts` lists, or its folder"))?;
     folder.as_writer(|| {
-        for file in folder.leaves(path)? {
+        for (file, place) in folder.places(path)? {
             let settled = match replace {
                 Some(replace) => folder
-                    .take(&file, replace)
+                    .take(&file, place, replace)
                     .map(|()| format!("took {}", shown(&folder.mirrored(&file)))),
                 None => fs::remove_dir(&file)
                     .or_else(|_| fs::remove_file(&file))
@@ -317,13 +334,12 @@ fn report(file: &Path) -> io::Result<Vec<String>> {
 fn list(args: &args::Conflicts, out: &mut dyn Write) -> Result<(), Failure> {
     let (mut text, mut values) = (String::new(), Vec::new());
     for folder in folders(args.dir.as_deref())? {
-        let files = match folder.leaves(&folder.path) {
+        let files = match folder.places(&folder.path) {
             // The folder is another user's.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => continue,
             files => files.map_err(machine(format!("list {}", shown(&folder.path))))?,
         };
-        for file in files {
-            let place = folder.place(&file);
+        for (file, place) in files {
             let exists = place
                 .as_ref()
                 .is_ok_and(|place| in_time(|| fs::symlink_metadata(place)).is_ok());

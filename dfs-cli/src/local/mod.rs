@@ -1,5 +1,6 @@
 //! The commands that start, stop and settle this machine's mounts.
 
+mod belonging;
 pub(crate) mod conflicts;
 pub(crate) mod mount;
 pub(crate) mod sync;

@@ -59,6 +59,12 @@ fn operands<'a>(
         }
     };
     let both = [typed, args.master.as_deref().unwrap_or_default()].map(masters_of);
+    if let Some(url) = both.iter().find_map(|source| source.strip_prefix("dfs://")) {
+        let source = url.replacen('/', ":/", 1);
+        return Err(Failure::Declined(format!(
+            "the source of a mount is no URL; write {source}"
+        )));
+    }
     let both = both.each_ref().map(|source| split_source(source));
     let named = both
         .iter()

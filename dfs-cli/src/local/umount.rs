@@ -14,6 +14,7 @@ use crate::{
     },
     text::printable,
 };
+use dfs_host::procfs::mounts::of_all_namespaces;
 use dfs_proto::mount::outcome_name;
 use nix::{
     sys::signal::{Signal, kill},
@@ -108,7 +109,8 @@ async fn take_down(
         detach_if_idle(mount, daemon).await?;
     }
     let Some(pid) = daemon else { return Ok(()) };
-    if frozen(pid) || is_bound_elsewhere(mount) {
+    let has_copy = || of_all_namespaces().any(|other| other.device == mount.device);
+    if frozen(pid) || is_bound_elsewhere(mount) || args.leave_copies && has_copy() {
         return Ok(());
     }
     match timeout(args.timeout, gone(pid)).await {

@@ -25,7 +25,7 @@ Exit codes:
 const MOUNT_NOTES: &str = "\
 Files:
   /etc/fstab, with a line like this:
-  10.0.0.1:7400  /mnt/dfs  dfs  nosuid,nodev,_netdev,nofail  0 0";
+  10.0.0.1:7400  /mnt/dfs  dfs  _netdev,nofail  0 0";
 
 /// All pages: one for each program and each visible subcommand.
 pub(super) fn pages() -> Vec<Page> {
@@ -92,10 +92,10 @@ fn mount_script() -> Command {
         .long_about(
             "mount(8) runs this program for the types dfs and fuse.dfs. It returns when the mount \
              is ready. Without a terminal, as at boot, it waits 80 s for a master.\n\n\
-             A mount by root allows set-user-id programs and devices unless it has the options \
-             nosuid and nodev. The mount does not read /etc/dfs/mount.toml.\n\n\
-             umount(8) runs umount.fuse.dfs. At shutdown, that program waits for the mount's users \
-             and for its flush.",
+             The mount ignores set-user-id bits and devices unless it has the options suid and dev. \
+             It does not read /etc/dfs/mount.toml, but takes those settings as options.\n\n\
+             umount(8) runs umount.fuse.dfs, which waits until the mount has sent its changes. \
+             At shutdown, it also waits for the mount's users.",
         )
         .override_usage("mount.dfs MASTER DIR [-o OPTIONS] [-rwvf]")
         .disable_help_flag(true)

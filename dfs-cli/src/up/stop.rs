@@ -140,6 +140,7 @@ async fn detach_remaining(cluster: &Cluster) -> Result<(), Failure> {
                 force: false,
                 timeout: STOP_TIMEOUT,
                 grace: Some(BUSY_GRACE),
+                leave_copies: false,
             };
             umount::run(&args).await?;
         }

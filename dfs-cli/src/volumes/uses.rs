@@ -67,8 +67,6 @@ pub(super) fn is_recorded(name: &str) -> bool {
 /// The volumes below this path of a mount of which any process has a bind. The records alone miss some:
 /// `docker cp` ends the use of a running container, and Podman restarts one without a call.
 pub(super) fn bound(device: &str, top: &Path) -> BTreeSet<String> {
-    let mut seen = BTreeSet::new();
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let volume = |path: PathBuf| {
         Some(
             path.strip_prefix(top)
@@ -79,10 +77,7 @@ pub(super) fn bound(device: &str, top: &Path) -> BTreeSet<String> {
                 .to_owned(),
         )
     };
-    processes
-        .map(|process| process.path())
-        .filter(|process| fs::read_link(process.join("ns/mnt")).is_ok_and(|own| seen.insert(own)))
-        .flat_map(|process| mounts::parse(&fs::read(process.join("mountinfo")).unwrap_or_default()))
+    mounts::of_all_namespaces()
         .filter(|mount| mount.device == device)
         .filter_map(|mount| volume(mount.top()))
         .collect()

@@ -14,7 +14,6 @@ use dfs_proto::{
     change::{Make, Remover, RenameMode, XattrMode},
     error::FsError,
     id::InodeId,
-    mount::SNAPDIR,
     name::Name,
     service::User,
     view::Entry,
@@ -22,7 +21,7 @@ use dfs_proto::{
 use nix::errno::Errno;
 use std::{
     any::Any,
-    io::{Error, ErrorKind, Result},
+    io::{ErrorKind, Result},
     ops::Range,
     sync::Arc,
 };
@@ -113,11 +112,6 @@ impl Remote {
         let is_guarded = directory.mode & STICKY != 0 && !self.is_owner(&directory);
         if is_guarded && present()?.is_some_and(|entry| !self.is_owner(&entry)) {
             return Err(Errno::EPERM.into());
-        }
-        if name.as_bytes() == SNAPDIR.as_bytes() && present()?.is_none() {
-            return Err(Error::other(
-                "this name would hide the snapshots of its directory",
-            ));
         }
         Ok(())
     }

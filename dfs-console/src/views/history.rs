@@ -133,10 +133,12 @@ fn snapshots(scene: &Scene<'_>) -> Markup {
                 (private.undo)(&scene.location.path())
             ))
         }
-        None => html! { code { ".snapshot/" (text(at)) } },
+        None => {
+            html! { code { ".snapshot/" (text(at)) @for name in &scene.location.names { "/" (text(name)) } } }
+        }
     };
     let way = if scene.location.names.is_empty() || private.is_none() {
-        "*Where to find it in a mount"
+        "*Where to find it in a mount's root"
     } else {
         "*To get a copy of this directory"
     };

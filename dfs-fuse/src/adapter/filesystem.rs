@@ -393,7 +393,7 @@ impl Filesystem for Adapter {
 
     fn statfs(&self, request: &Request, inode: INodeNo, reply: ReplyStatfs) {
         let _turn = self.turn(request);
-        self.space(inode, reply);
+        self.space(request, inode, reply);
     }
 
     fn setxattr(

@@ -34,8 +34,8 @@ impl Adapter {
             return self.past.look_up(parent, name, reply);
         }
         let asked = asked(Verb::Lookup, parent);
-        if self.past.is_snapdir(&name) {
-            return self.look_up_snapdir(asked, name, reply);
+        if let Some(is_shown) = self.past.shows_snapdir(asked.inode, &name) {
+            return self.look_up_snapdir(asked, name, is_shown, reply);
         }
         let detour = self.answers.detours.wait(&self.dfs);
         if detour.is_some() || self.answers.retries.is_running() {
@@ -54,16 +54,21 @@ impl Adapter {
     }
 
     /// Looks up `.snapshot`. A real entry of that name wins.
-    fn look_up_snapdir(&self, asked: Asked, name: Name, reply: ReplyEntry) {
+    fn look_up_snapdir(&self, asked: Asked, name: Name, is_shown: bool, reply: ReplyEntry) {
         let (finding, past, replier) = (self.past.clone(), self.past.clone(), self.replier.clone());
-        let work = async move { Ok((finding.find_snapdir(asked.inode, &name).await?, name)) };
+        let work = async move {
+            Ok((
+                finding.find_snapdir(asked.inode, &name, is_shown).await?,
+                name,
+            ))
+        };
         self.answers.later(
             asked,
             reply,
             work,
             move |reply, (found, name)| match found {
                 Ok(snapdir) => past.enter(reply, snapdir),
-                // No recall follows an upgrade of the masters, so the kernel must not cache the absence.
+                // Another user may find it, so the kernel must not cache the absence.
                 Err(None) => reply.error(Errno::ENOENT),
                 Err(real) => replier.entry(reply, (asked.inode, &name), real),
             },

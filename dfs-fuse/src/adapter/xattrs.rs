@@ -12,6 +12,7 @@ use crate::metrics::{Request as Asked, Verb};
 use crate::top;
 use bytes::Bytes;
 use dfs_client::Error;
+use dfs_host::procfs;
 use dfs_proto::attr::{AclKind, XattrClass};
 use dfs_proto::mount::{PIN_XATTR, SNAPDIR_XATTR};
 use dfs_proto::{change::XattrMode, error::FsError, volume::VOLUME_XATTR};
@@ -269,7 +270,14 @@ impl Adapter {
     }
 
     /// Handles statfs.
-    pub(super) fn space(&self, inode: INodeNo, reply: ReplyStatfs) {
+    pub(super) fn space(&self, request: &Request, inode: INodeNo, reply: ReplyStatfs) {
+        // From an answer, umount(8) takes the type to be plain FUSE, and skips umount.fuse.dfs, which waits for
+        // unsent changes. Without one, it finds the type in the mount table.
+        if procfs::read(crate::caller::thread_of(request), "comm")
+            .is_some_and(|name| name == "umount\n")
+        {
+            return reply.error(Errno::ENOSYS);
+        }
         let dfs = self.dfs.clone();
         let inode = if self.past.has(inode) {
             INodeNo::ROOT

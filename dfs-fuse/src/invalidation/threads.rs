@@ -89,13 +89,14 @@ impl Threads {
         })
     }
 
-    /// The processor time of a receiver, in ticks, while it is runnable and may not have applied its reply.
+    /// The processor time of a receiver, in ticks of 10 ms, while it is runnable and may not have applied its reply.
     pub(super) fn pending_ticks(&self, receiver: Receiver) -> Option<u64> {
         let thread = (receiver.thread()).filter(|_| !self.has(receiver, Proof::Applied))?;
-        let stat = procfs::read(format_args!("{thread}/task/{thread}"), "stat")?;
-        let field = |number| procfs::stat_field(&stat, number);
-        let ticks = |number| field(number)?.parse::<u64>().ok();
-        (field(3)? == "R").then_some(ticks(14)? + ticks(15)?)
+        procfs::state(thread).filter(|state| *state == 'R')?;
+        // `stat` has the time too, but blocks during an execve(2) on some kernels.
+        let times = procfs::read(format_args!("{thread}/task/{thread}"), "schedstat")?;
+        let nanoseconds: u64 = times.split(' ').next()?.parse().ok()?;
+        Some(nanoseconds / 10_000_000)
     }
 
     /// One receiver whose proof covers an `earlier` one too.

@@ -5,9 +5,10 @@
 //! reaches the kernel or fusermount3, which prevents injection.
 
 use crate::{ids::IdMap, past::View, settings::Settings};
+use clap::CommandFactory;
 use dfs_host::{
     monitor::MetricsAddress,
-    settings::{Finding, parse_bytes, parse_path},
+    settings::{Finding, in_option, parse_bytes, parse_path},
 };
 use dfs_proto::name::Name;
 use nix::mount::MsFlags;
@@ -30,6 +31,8 @@ pub(crate) struct MountOptions {
     has_subdir: bool,
     /// Watchers get events for the changes of other mounts.
     pub(crate) notify: bool,
+    /// Each directory has `.snapshot`, for all users.
+    snapdir_all: bool,
     /// The SELinux label of all files.
     pub(crate) context: Option<String>,
     /// The swapped users and groups.
@@ -111,6 +114,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         is_past: false,
         has_subdir: false,
         notify: false,
+        snapdir_all: false,
         context: None,
         ids: IdMap::default(),
     };
@@ -145,6 +149,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
             // mount(8) consumes `private` as a propagation flag.
             "owner_only" | "private" => read.private = true,
             "notify" => read.notify = true,
+            "snapdir_all" | "snapdir-all" => read.snapdir_all = true,
             _ if option.starts_with("map_") => read
                 .ids
                 .add(option)
@@ -154,6 +159,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
             _ if value_of("cache-dir", option).is_some() => {}
             _ if value_of("cache-size", option).is_some_and(|size| parse_bytes(size).is_ok()) => {}
             _ if snapdir_in(option).is_some() || at_in(option).is_some() => {}
+            _ if option.contains('=') && in_option(&Settings::command(), option).is_some() => {}
             _ => match flag(option) {
                 Some((flag, set)) => read.flags.set(flag, set),
                 None if sloppy => {}
@@ -262,6 +268,7 @@ pub(crate) fn view(settings: &Settings, options: &MountOptions) -> View {
     View {
         at: at(settings).map(str::to_owned),
         directory: named.unwrap_or_else(|| Name::new(dfs_proto::mount::SNAPDIR.as_bytes()).ok()),
+        is_everywhere: options.snapdir_all,
         is_private: options.private,
         has_devices: !options.flags.contains(MsFlags::MS_NODEV),
     }

@@ -92,7 +92,13 @@ impl Process {
         if options.is_past {
             return;
         }
-        if options.write_behind() {
+        // The kernel kills all processes of a container when its first one ends.
+        let gets_notice = self.settings.supervised || self.settings.fd_store.is_some();
+        if !gets_notice && procfs::can_end_unannounced() {
+            tracing::info!(
+                "write-behind is off in a container; the setting `supervised` turns it on"
+            );
+        } else if options.write_behind() {
             dfs.enable_write_behind();
         }
         self.cache_on_disk(dfs, options, dir);

@@ -5,10 +5,10 @@ use super::{
     state::{Past, asked, request, unfitting},
     visitors::Visitor,
 };
-use crate::{attr, metrics::Verb, replier::AttrReply};
+use crate::{attr, metrics::Verb, replier::AttrReply, top};
 use bytes::Bytes;
 use dfs_client::{Error, absence};
-use dfs_host::report::snapshot_time;
+use dfs_host::{boot, report::snapshot_time};
 use dfs_proto::{
     attr::{AclKind, Attr, FileKind, XattrClass},
     error::FsError,
@@ -32,9 +32,18 @@ const CAPABILITY: &[u8] = b"security.capability";
 const TRUSTED: &[u8] = b"trusted.";
 
 impl Past {
-    /// Whether this is the name of the hidden directory.
-    pub(crate) fn is_snapdir(&self, name: &Name) -> bool {
-        self.view.directory.as_ref() == Some(name)
+    /// Whether the current caller finds the hidden directory under this name. `None` if nobody does.
+    ///
+    /// A server that maps requests to paths must not serve the past. It often owns its files, so permissions do not stop it.
+    pub(crate) fn shows_snapdir(&self, parent: InodeId, name: &Name) -> Option<bool> {
+        if self.view.directory.as_ref()? != name {
+            return (boot::private_snapdir()?.as_bytes() == name.as_bytes()).then_some(true);
+        }
+        let is_system = matches!(Visitor::current().uid, 1..1000 | User::NOBODY);
+        match self.view.is_everywhere {
+            true => Some(true),
+            false => (parent == top::get()).then_some(!is_system),
+        }
     }
 
     /// Returns the real entry with the hidden directory's name, or else that directory's attributes.
@@ -42,9 +51,10 @@ impl Past {
         &self,
         parent: InodeId,
         name: &Name,
+        is_shown: bool,
     ) -> Result<Result<Attr, Option<Attr>>, Error> {
         let real = absence(self.dfs.lookup(parent, name).await)?;
-        if real.is_some() || self.dfs.lacks_past().await {
+        if real.is_some() || !is_shown || self.dfs.lacks_past().await {
             return Ok(Err(real));
         }
         let (above, acls) = (self.dfs.getattr(parent).await?, Default::default());

@@ -49,6 +49,8 @@ pub(crate) struct View {
     pub(crate) at: Option<String>,
     /// The name of the hidden directory, if there is one.
     pub(crate) directory: Option<Name>,
+    /// Whether each directory has it for all users. Otherwise only the root has, and not for system accounts.
+    pub(crate) is_everywhere: bool,
     /// Whether only one user has access.
     pub(crate) is_private: bool,
     /// Whether the kernel would open a device.

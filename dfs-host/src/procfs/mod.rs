@@ -29,9 +29,21 @@ fn is_seen_from_above(status: &str) -> bool {
     status_field(status, "NSpid").contains('\t')
 }
 
+/// Whether this process is in a container that can end without a signal to it. systemd stops each process first.
+pub fn can_end_unannounced() -> bool {
+    // PROC_PID_INIT_INO is the same on all kernels.
+    const MACHINE: &str = "pid:[4026531836]";
+    let is_nested = fs::read_link("/proc/self/ns/pid").is_ok_and(|own| own.as_os_str() != MACHINE);
+    is_nested && (is_foreign() || read(1, "comm").is_none_or(|first| first != "systemd\n"))
+}
+
 /// Returns the state letter of a process or thread.
+///
+/// It avoids `stat`, which some kernels block during an execve(2) that may itself wait for the reader.
 pub fn state(folder: impl Display) -> Option<char> {
-    stat_field(&read(folder, "stat")?, 3)?.chars().next()
+    status_field(&read(folder, "status")?, "State")
+        .chars()
+        .next()
 }
 
 /// Returns a field of proc_pid_stat(5), from number 3 on. Field 2 may contain parentheses.

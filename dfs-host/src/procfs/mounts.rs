@@ -2,8 +2,9 @@
 
 use dfs_proto::mount::{masters_of, split_source, with_ports};
 use std::{
+    collections::BTreeSet,
     ffi::OsString,
-    io,
+    fs, io,
     os::unix::ffi::OsStringExt,
     path::{Path, PathBuf},
 };
@@ -57,7 +58,19 @@ impl Mount {
 
 /// Returns all mounts of this machine, oldest first.
 pub fn all() -> io::Result<Vec<Mount>> {
-    Ok(parse(&std::fs::read("/proc/self/mountinfo")?))
+    Ok(parse(&fs::read("/proc/self/mountinfo")?))
+}
+
+/// Returns the mounts of each mount namespace that has a process which this user may inspect.
+pub fn of_all_namespaces() -> impl Iterator<Item = Mount> {
+    let mut seen = BTreeSet::new();
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes
+        .map(|process| process.path())
+        .filter(move |process| {
+            fs::read_link(process.join("ns/mnt")).is_ok_and(|own| seen.insert(own))
+        })
+        .flat_map(|process| parse(&fs::read(process.join("mountinfo")).unwrap_or_default()))
 }
 
 /// Parses a mount table, and skips malformed lines.

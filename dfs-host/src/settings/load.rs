@@ -26,6 +26,12 @@ use std::{
 const CONFIG: &str = "config";
 const CHECK: &str = "check-config";
 
+/// The setting that lists mount options.
+const OPTIONS: &str = "options";
+
+/// The id of the group of settings that a mount option `KEY=VALUE` can also set.
+pub const AS_OPTIONS: &str = "as-options";
+
 struct Loaded<T> {
     settings: T,
     matches: ArgMatches,
@@ -109,6 +115,7 @@ fn fill<T: Parser>(
         .map(|(path, text)| file::parse(Path::new(path), text));
     let mut settings = of_file.transpose()?.unwrap_or_default();
     settings.extend(settings_of(&command).filter_map(of_variable));
+    settings.extend(of_options(&command, &flags, &settings));
     let (mut origins, mut findings) = (Origins::new(), Vec::new());
     let mut accepted = Vec::new();
     for setting in settings {
@@ -219,6 +226,32 @@ fn of_variable(arg: &Arg) -> Option<Setting> {
         values: vec![std::env::var(name).ok()?],
         origin: Origin::Variable(name.to_owned()),
     })
+}
+
+/// Returns the key and the value of a mount option that stands for a setting of `command`.
+pub fn in_option<'a>(command: &Command, option: &'a str) -> Option<(String, &'a str)> {
+    let (name, value) = option.trim().split_once('=')?;
+    let group = (command.get_groups()).find(|group| group.get_id() == AS_OPTIONS)?;
+    let is_named = |id: &clap::Id| *id == name.replace('-', "_");
+    (group.get_args().any(is_named)).then(|| (name.replace('_', "-"), value))
+}
+
+/// The settings among the mount options that apply: those of the flags, or else the last of `earlier`.
+fn of_options(command: &Command, flags: &ArgMatches, earlier: &[Setting]) -> Vec<Setting> {
+    let (options, origin) = match flags.try_get_many::<String>(OPTIONS) {
+        Ok(Some(typed)) => (Vec::from_iter(typed.cloned()), Origin::CommandLine),
+        _ => match earlier.iter().rfind(|setting| setting.key == OPTIONS) {
+            Some(setting) => (setting.values.clone(), setting.origin.clone()),
+            None => return Vec::new(),
+        },
+    };
+    let options = options.iter().flat_map(|list| list.split(','));
+    let setting = |(key, value): (String, &str)| Setting {
+        key,
+        values: vec![value.to_owned()],
+        origin: origin.clone(),
+    };
+    Vec::from_iter(options.filter_map(|option| in_option(command, option).map(setting)))
 }
 
 /// Splits and trims values, and runs the flag's parser on each.

@@ -13,13 +13,15 @@ mod values;
 pub use edit::SettingsFile;
 pub use error::{SettingsError, WRONG};
 pub use file::read_text;
-pub use load::{Pinned, load, load_pinned, try_load, try_load_text, with_variables};
+pub use load::{
+    AS_OPTIONS, Pinned, in_option, load, load_pinned, try_load, try_load_text, with_variables,
+};
 pub use report::{Finding, Warnings};
 pub use units::{
     UnitError, mistaken_for_bits, mistaken_for_months, parse_bytes, parse_duration, parse_rate,
     show_bytes,
 };
 pub use values::{
-    parse_address, parse_interval, parse_listen, parse_master, parse_name, parse_path,
-    parse_period, parse_socket, parse_timeout,
+    parse_address, parse_interval, parse_listen, parse_long_period, parse_master, parse_name,
+    parse_path, parse_period, parse_socket, parse_timeout,
 };

@@ -94,6 +94,16 @@ pub fn parse_period(text: &str) -> Result<Duration, String> {
     at_least(text, Duration::from_secs(1))
 }
 
+/// A period that people think of in days. A small bare number would count as seconds.
+pub fn parse_long_period(text: &str) -> Result<Duration, String> {
+    match text.trim().parse::<f64>() {
+        Ok(number) if number > 0.0 && number < 3600.0 => Err(format!(
+            "the time has no unit; write \"{number}d\" for days, or \"{number}s\" for seconds"
+        )),
+        _ => parse_period(text),
+    }
+}
+
 /// The interval between backups. Up to a year, it may not be written with `M`.
 pub fn parse_interval(text: &str) -> Result<Duration, String> {
     mistaken_for_months(text, 12.0).map_or_else(|| parse_period(text), Err)

@@ -2,6 +2,7 @@
 //!
 //! The user needs permission both in the snapshot and now. For a removed inode, its state in the newest
 //! snapshot that has it stands for the present. An owner has every permission, because it may chmod.
+//! A removed or replaced version also needs the permission to change the file or its directory.
 
 use super::{
     index,
@@ -160,7 +161,7 @@ impl Sight {
     }
 
     /// The present if the inode exists, or else the newest snapshot that has it.
-    fn latest(&self, read: &impl Rows, inode: InodeId) -> Result<u32, Damage> {
+    pub(super) fn latest(&self, read: &impl Rows, inode: InodeId) -> Result<u32, Damage> {
         let mut latest = NOW;
         if read
             .row::<InodeRow>(inode)?
@@ -284,7 +285,14 @@ impl Sight {
         let Some(now) = now.filter(|_| !is_device || self.user.is_none()) else {
             return Ok(false);
         };
-        if old.is_directory() && !self.enters(read, snapshot, inode, asked)? {
+        // A compaction counts as a change of the data, and a chmod moves the ctime.
+        let is_current =
+            latest == NOW && (now.data_version == old.data_version || now.ctime == old.ctime);
+        let is_allowed = match old.is_directory() {
+            true => self.enters(read, snapshot, inode, asked)?,
+            false => is_current || self.may_withdraw(read, directory, (latest, inode))?,
+        };
+        if !is_allowed {
             return Ok(false);
         }
         // A name in any other directory may be a private one.
@@ -299,6 +307,22 @@ impl Sight {
             _ => self.user.as_ref().is_none_or(|user| user.uid == now.uid),
         };
         Ok(is_open || is_here(name)? || index::find_link(read, inode, is_beside)?.is_some())
+    }
+
+    /// Whether the user may change a file in its latest state, or remove anyone's file from its directory.
+    fn may_withdraw(
+        &self,
+        read: &impl Rows,
+        directory: InodeId,
+        file: (u32, InodeId),
+    ) -> Result<bool, Damage> {
+        if self.granting(read, file, User::WRITE)?.is_some() {
+            return Ok(true);
+        }
+        let directory = (self.latest(read, directory)?, directory);
+        let row = self.granting(read, directory, User::WRITE | User::SEARCH)?;
+        let is_own = |row: &InodeRow| self.user.as_ref().is_none_or(|user| user.uid == row.uid);
+        Ok(row.is_some_and(|row| row.mode & STICKY == 0 || is_own(&row)))
     }
 
     /// Whether an inode has an entry in its `latest` state, and has not left that directory since.

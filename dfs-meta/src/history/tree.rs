@@ -19,9 +19,6 @@ use std::{
 /// The snapshot number that stands for the present.
 pub(super) const NOW: u32 = u32::MAX;
 
-/// The endings of the files that SQLite keeps beside a database.
-pub(super) const LOGS: [&[u8]; 3] = [b"-wal", b"-shm", b"-journal"];
-
 /// Whether an eviction has taken entries from a state of a directory that lasted until `since` or longer.
 pub(super) fn is_thinned_since(
     read: &impl Rows,

@@ -92,16 +92,61 @@ mod as_root {
     fn options_of_mount_and_remount_take_effect() {
         on_a_machine(
             r#"mount -t dfs "$M" m
-            has allow_other; fails has nosuid; fails has nodev
+            has allow_other; has nosuid; has nodev
             mount -o remount,ro,nosuid m; has nosuid; fails touch m/file
             mount -o remount,rw,suid m; fails has nosuid; touch m/file
             (cd m; fails umount "$PWD"); umount m
-            for options in nosuid,nodev user; do
-                mount -t dfs -o $options "$M" m; has nosuid; has nodev; umount m
-            done
+            mount -t dfs -o suid,dev "$M" m; fails has nosuid; fails has nodev; umount m
+            mount -t dfs -o user "$M" m; has nosuid; has nodev; umount m
+            echo "$M $PWD/m dfs defaults,suid 0 0" > fstab
+            mount m; fails has nosuid; has nodev; mount -o remount,ro m; has ro; fails has nosuid; has nodev; umount m; : > fstab
             mount -t dfs -o nosymfollow,lazytime,norelatime "$M" m; ln -s file m/link; fails cat m/link; umount m
             touch m/covered; code=0; mount -t dfs "$M" m || code=$?; test $code = 32
             mount -t dfs -o owner_only,nonempty "$M" m; has rw; fails has allow_other"#,
+        );
+    }
+
+    #[test]
+    fn a_setting_is_also_a_mount_option() {
+        on_a_machine(
+            r#"fails mount -t dfs -o op-timeout=soon "$M" m 2> out; grep 'op-timeout.*invalid value' out
+            fails mount -t dfs "dfs://$M/home" m 2> out; grep -F "write $M:/home" out
+            mount -t dfs -o _netdev,op-timeout=1s,stop_timeout=1s,log=debug "$M" m
+            kill -STOP $MASTER; fails mkfifo m/pipe; kill -CONT $MASTER
+            grep DEBUG /var/log/dfs/*"#,
+        );
+    }
+
+    #[test]
+    fn umount_returns_only_after_the_mount_has_ended() {
+        on_a_machine(
+            r#"daemon() { pgrep -f "dfs-fuse.*$PWD/m"; }
+            for point in m "$PWD/m"; do
+                dfs mount "$M" m; unshare --mount umount "$point"; daemon
+                exec 7>> m/file; code=0; umount "$point" 2> out || code=$?; test $code = 32; grep '^dfs: ' out
+                echo stored >&7; exec 7>&-; umount "$point"; fails daemon
+            done
+            dfs mount "$M" m; test "$(grep -c stored m/file)" = 2"#,
+        );
+    }
+
+    #[test]
+    fn a_mount_that_ends_with_its_container_defers_nothing() {
+        on_a_machine(
+            r#"dfs mount "$M" n
+            for round in 1 2 3 4 5; do
+                env -u DFS_FUSE_SUPERVISED unshare --mount --pid --fork --mount-proc bash -ec "dfs mount $M m
+                    mkdir m/$round; for name in {1..40}; do echo \$name > m/$round/\$name; done; mv m/$round/40 m/$round/done"
+                test "$(cat n/$round/* | wc -l)" = 40; grep -x 40 n/$round/done
+            done"#,
+        );
+    }
+
+    #[test]
+    fn a_master_opens_no_port_unasked() {
+        on_a_machine(
+            r#"dfs-master --data "$PWD/bare" --reserve 1MiB & eventually dfs ls / --master "unix:$PWD/bare/socket"
+            test "$(cat bare/address)" = "unix:$PWD/bare/socket"; test -z "$(ss -Htln 'sport = 7400')""#,
         );
     }
 

@@ -124,8 +124,7 @@ fn a_line_of_fstab_becomes_a_mount() {
         for program in ["mount.dfs", "mount.fuse.dfs"] {
             let program = top().join("packaging").join(program);
             let said = shell::ok(&format!("{} {line} -f -v", program.display()));
-            // Only root gets these options; the fstab tests check their effect.
-            assert_eq!(said.trim().replace(" -o suid,dev", ""), expected);
+            assert_eq!(said.trim(), expected);
         }
     }
     let program = top().join("packaging/mount.dfs");

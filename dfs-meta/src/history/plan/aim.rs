@@ -5,7 +5,7 @@ use crate::{
     history::{
         pins, query,
         sight::{self, Sight},
-        tree::{self, LOGS, NOW, Removal},
+        tree::{self, NOW, Removal},
     },
     tables::{
         damage::Damage,
@@ -20,7 +20,7 @@ use dfs_proto::{
     change::{Remover, RemoverKind},
     error::FsError,
     id::InodeId,
-    name::Name,
+    name::{LOGS, Name},
     service::{Asker, UndoRefusal, UndoRequest, UndoScope},
     time::{Timestamp, as_of},
 };

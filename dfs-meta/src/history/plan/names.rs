@@ -2,7 +2,7 @@
 
 use super::{
     aim::{ONLY_REPLACED, RSYNC, SEARCH_SECONDS, is_caused},
-    home::{Home, has_newer_log, present},
+    home::{Home, has_newer_log, is_stale_log, present},
     walk::{Names, Visit, Walk},
 };
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
         restore::{Restore, Source},
         sight::{self, Sight},
         trash,
-        tree::{self, LOGS, NOW, Removal},
+        tree::{self, NOW, Removal},
     },
     quota::defaults,
     tables::{
@@ -25,7 +25,7 @@ use crate::{
 use bytes::Bytes;
 use dfs_proto::{
     id::InodeId,
-    name::Name,
+    name::{LOGS, Name},
     service::{Listed, UndoNotes, UndoReport, UndoScope},
     time::Timestamp,
 };
@@ -453,6 +453,7 @@ impl Plan {
             }
             // A database and its log must come from one moment.
             None if !self.follows_taken(home.directory, name)
+                && !is_stale_log(&past, &self.sight, &self.job.request, entry, inode)?
                 && !has_newer_log(&past, home, entry.0, name)? => {}
             there => {
                 self.taken = there

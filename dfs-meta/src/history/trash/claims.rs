@@ -116,7 +116,7 @@ fn serves(
     found: (InodeId, &InodeRow),
 ) -> Result<bool, Damage> {
     // A database that is being written must return from the same instant as its log.
-    let is_log = tree::LOGS
+    let is_log = dfs_proto::name::LOGS
         .iter()
         .any(|end| entry.1.as_bytes().ends_with(end));
     let is_old = txn.since::<DirentRow>(entry)? <= own.snapshot;

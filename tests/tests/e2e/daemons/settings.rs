@@ -54,6 +54,8 @@ fn problems_name_file_line_key_and_remedy() {
         ("minion", "advertise = 'alpha'", 2, "host:port"),
         ("minion", "listen = ['a:1', 'b:1']", 2, "one value"),
         ("minion", "scrub-period = 0", 2, "at least 1s"),
+        ("minion", "scrub-period = 14", 2, "\"14d\" for days"),
+        ("master", "spare-unknown-for = 7", 2, "\"7d\" for days"),
         ("minion", "scrub-period = '1M'", 0, "1months"),
         ("minion", "background-rate = 64", 2, "at least 8MiB"),
         ("minion", "background-rate = '40Mb/s'", 0, "68Mbit/s"),

@@ -38,7 +38,7 @@ pub(crate) const NOBODY: u32 = 65534;
 pub(crate) fn on_a_machine(dfs: &Path, user: u32, script: &str) {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     shell::ok(&format!(
-        "ulimit -S -v unlimited; export DFS={dfs:?} OWNER={user} SCRIPT={}
+        "ulimit -S -v unlimited; export DFS_FUSE_SUPERVISED=true DFS={dfs:?} OWNER={user} SCRIPT={}
          exec unshare --mount-proc --net --pid --kill-child setsid bash -euo pipefail -c {}",
         quoted(&format!("{FUNCTIONS}{script}\nexit")),
         quoted(MACHINE)

@@ -30,10 +30,10 @@ fn a_quota_loses_its_oldest_churn_and_no_other_history() {
         for f in ann/{early,fresh} bob/thesis; do dfs undo $f; seq 900 | cmp - $f; done
         for n in 1 2; do fails '' dfs undo ann/$n.aa; done; [[ $(dfs history ann) != *1.aa* ]]
         for n in 3 4; do dfs undo ann/$n.aa; cmp -n 4096 ann/$n.aa $top/round; done
-        cat ann/.snapshot/named/0.* | cmp - $top/round
-        for past in ann/.snapshot/*; do seq 900 | cmp - \"$past/docs/kept\"; done
-        fails 'Input/output' bash -c 'for past in ann/.snapshot/*; do cat \"$past/1.aa\"; done; false'
-        fails 'Input/output' bash -c 'for past in ann/.snapshot/*; do ls \"$past\" > /dev/null; done; false'
+        cat .snapshot/named/ann/0.* | cmp - $top/round
+        for past in .snapshot/*/ann; do seq 900 | cmp - \"$past/docs/kept\"; done
+        fails 'Input/output' bash -c 'for past in .snapshot/*/ann; do cat \"$past/1.aa\"; done; false'
+        fails 'Input/output' bash -c 'for past in .snapshot/*/ann; do ls \"$past\" > /dev/null; done; false'
         fails 'leaves out' dfs undo ann --since 1h --dry-run
         fails copy/ dfs undo ann --at \"$(< $top/then)\" --as copy; cmp {ann,copy}/docs/kept; dfs check",
     );

@@ -42,6 +42,22 @@ fn a_tree_returns_without_the_journal_of_an_earlier_snapshot() {
 }
 
 #[test]
+fn since_restores_no_journal_that_its_database_has_outlived() {
+    for removed in ["home/note", "home"] {
+        let cluster = Cluster::without_snapshots();
+        run(
+            &cluster,
+            &format!(
+                r#"{SQLITE}; open delete; sql begin; add 9000; dfs snapshot create; sql commit; add 1000; close
+                dfs snapshot create; rm -r {removed}; dfs undo . --since 1h || true
+                says note cat home/note; [ "$(ls home/app)" = db ]; has 10000"#
+            ),
+        );
+        cluster.end();
+    }
+}
+
+#[test]
 fn a_database_and_its_log_never_return_from_different_moments() {
     let cluster = Cluster::without_snapshots();
     run(

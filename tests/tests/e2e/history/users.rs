@@ -119,6 +119,26 @@ mod as_root {
     }
 
     #[test]
+    fn a_withdrawn_version_is_closed_to_mere_readers() {
+        run(
+            r#"install -d -o 1001 -g 1002 -m 775 www; install -d -o 1003 mine; install -d -m 1777 drop
+            echo SECRET | tee www/{removed,edited,replaced} drop/removed > www/open-to-all; echo public > www/same
+            chown 1001 www/* drop/*; chmod 666 www/open-to-all; dfs snapshot create s
+            rm {www,drop}/removed www/open-to-all; echo public > www/edited; sed -i s/SECRET/public/ www/replaced; chmod 755 www/same
+            past=.snapshot/s; withdrawn=$(echo $past/www/{removed,edited,replaced})
+            for file in $withdrawn $past/drop/removed; do fails denied as 1003 cat $file; says SECRET as 1001 cat $file; done
+            for file in $withdrawn; do says SECRET as 1002 cat $file; done
+            says public as 1003 cat $past/www/same; says SECRET as 1003 cat $past/www/open-to-all
+            as 1003 dfs clone www mine/copy --at s || true; says public cat mine/copy/same
+            [ -z "$(grep -rl SECRET mine --exclude open-to-all)" ]; says 'removed  removed' as 1003 dfs diff www --from s
+
+            chown 33 www; for place in . www; do fails 'No such file' as 33 ls $place/.snapshot; done; ls $past
+            fails 'No such file' ls www/.snapshot; says 'removed  removed' as 33 dfs diff www --from s
+            mkdir www/.snapshot; echo real > www/.snapshot/file; says real as 33 cat www/.snapshot/file"#,
+        );
+    }
+
+    #[test]
     fn snapshot_mount_diff_and_clone_withhold_what_an_undo_withholds() {
         run(
             r#"install -d -o 12 mine; install -d -m 700 private; mkdir private/work mine/{theirs,replaced}
@@ -126,7 +146,8 @@ mod as_root {
             ln private/plan mine/plan; echo open | tee mine/open > mine/own; chown 12 mine/own; dfs snapshot create s
             rm private/work/* mine/plan mine/theirs/file mine/own; chmod 700 mine/theirs; mv mine/moved private
             rm -r mine/replaced; mkdir -m 700 mine/replaced; sed -i p mine/edited; chmod 600 mine/edited
-            mv private/work mine; chown 12 mine/work; mkdir $top/old; dfs mount --at s $top/old --master unix:$top/data/master/socket; trap "dfs umount $top/old; cd $top; dfs down mnt --data data" EXIT
+            mv private/work mine; chown 12 mine/work; mkdir $top/old; dfs mount --at s $top/old --master unix:$top/data/master/socket; trap "cd $top; dfs umount old; dfs umount all; dfs down mnt --data data" EXIT
+            mkdir $top/all; dfs mount -o snapdir_all $top/all --master unix:$top/data/master/socket; cd $top/all
             places="$top/old .snapshot/s mine/.snapshot/s mine/work/.snapshot/s"; [ $(grep -r SECRET $places | wc -l) = 23 ]
             { as 12 grep -r . $places; as 12 find $places; as 12 dfs diff mine --from s; as 12 dfs diff mine/work --from s
                 as 12 dfs clone mine mine/then --at s; as 12 dfs clone mine mine/now; as 12 grep -r . mine; } 2> /dev/null > $top/said || true
@@ -158,7 +179,7 @@ mod as_root {
             touch mine/db/key; chmod 600 mine/db/key; dfs snapshot create; rm mine/db/key
             fails 'another user' as 12 dfs undo mine/moved --at $at; as 12 dfs undo mine/db --at $at --as copy || true
             [ -z "$(as 12 grep -rs SECRET mine)" ]
-            mkdir mine/tree; touch mine/tree/{open,closed}; chmod 600 mine/tree/closed; dfs snapshot create; rm -r mine/tree
+            mkdir -m 777 mine/tree; touch mine/tree/{open,closed}; chmod 600 mine/tree/closed; dfs snapshot create; rm -r mine/tree
             fails '`sudo dfs undo PATH` restores one' as 12 dfs undo mine/tree; dfs undo mine/tree/closed; [ -e mine/tree/open ]"#,
         );
     }

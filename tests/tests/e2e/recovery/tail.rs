@@ -68,7 +68,7 @@ mod waiting {
         let mut cluster = Cluster::of(Shape {
             minions: 4,
             copies: 2,
-            master: vec![format!("--spare-unknown-for={}", SPARED.as_secs())],
+            master: vec![format!("--spare-unknown-for={}s", SPARED.as_secs())],
             ..Shape::default()
         });
         announce_recovery(&mut cluster);

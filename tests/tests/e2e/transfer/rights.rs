@@ -31,7 +31,7 @@ mod as_root {
             mkfifo link/pipe; refuses 'is a pipe' ./dfs get /open/pipe; refuses 'is a pipe' ./dfs put new /open/pipe
             chown 7 team; setpriv --bounding-set=-chown ./dfs get /open/fixed team; cmp team link/fixed
             touch -a -d @1 link/fixed; sync link/fixed; ./dfs get /open/fixed; ./dfs stat /open/fixed --json | grep -E 'accessed_unix_s": [0-9]{{10}}'
-            refuses 'hide the snapshots' ./dfs put new /.snapshot"#,
+            ./dfs put new /open/.snapshot; cmp new link/.snapshot"#,
             cluster.folder(),
             binary("dfs"),
             cluster.address()

@@ -100,7 +100,23 @@ impl Oracle<'_> {
             seen.attr.inode == inode
                 && self.allows(tree, &path[..path.len() - 1], LIST)
                 && self.allows(tree, path, wanted)
+                && (is_directory(seen) || self.may_have_withdrawn(tree, path))
         })
+    }
+
+    /// Whether a file still exists, or the user may change it or its directory in their latest states.
+    fn may_have_withdrawn(&self, tree: &Copy, path: &Path) -> bool {
+        let latest = |path: &Path| {
+            let all = [self.present].into_iter().chain(self.copies.values().rev());
+            let mut all = all.flat_map(Copy::values);
+            all.find(|seen| seen.attr.inode == tree[path].attr.inode)
+                .expect("its own snapshot has it")
+        };
+        let (file, directory) = (latest(path), latest(&path[..path.len() - 1]));
+        let is_guarded = directory.attr.mode & 0o1000 != 0 && directory.attr.uid != self.user.uid;
+        (self.present.values()).any(|seen| seen.attr.inode == file.attr.inode)
+            || self.has(file, User::WRITE)
+            || self.has(directory, User::WRITE | User::SEARCH) && !is_guarded
     }
 }
 

@@ -58,7 +58,7 @@ mod waiting_as_root {
         ));
         a.ok("dfs snapshot create first");
         laptop.ok(&ann(
-            "rm notes; dfs undo notes; cmp notes .snapshot/first/notes",
+            "rm notes; dfs undo notes; cmp notes ../.snapshot/first/ann/notes",
         ));
 
         // Without minions, a write stays unsent, and the stopped mount saves it.

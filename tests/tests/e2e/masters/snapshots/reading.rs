@@ -19,9 +19,9 @@ mod waiting_as_root {
         let numbers = "find . -printf '%p %i %C@\\n' | cat -v | sort";
         let inodes = a.ok(&format!("cd mnt/dfs/all; {numbers}"));
         a.ok("cd mnt/dfs/all; seq 5 1<> large; rm -r deep; setfattr -x user.tag small; mv sparse moved");
-        b.ok("mkdir old; dfs mount --at 'one, two' old");
+        b.ok("mkdir old each; dfs mount --at 'one, two' old; dfs mount -o snapdir_all each");
         for tree in [
-            "mnt/dfs/all/.snapshot/one*",
+            "each/all/.snapshot/one*",
             "mnt/dfs/.snapshot/one*/all",
             "old/all",
         ] {
@@ -48,13 +48,13 @@ mod waiting_as_root {
             "setfattr -n user.a small",
         ] {
             b.fails(
-                &format!("cd mnt/dfs/all/.snapshot/one*; {change}"),
+                &format!("cd mnt/dfs/.snapshot/one*/all; {change}"),
                 "Read-only",
             );
         }
         b.fails("mkdir mnt/dfs/.snapshot", "exists");
-        b.ok("mkdir plain; dfs mount -o snapdir=none plain; mkdir plain/all/.snapshot; dfs umount plain
-              test -z \"$(ls mnt/dfs/all/.snapshot)\"; rm -r mnt/dfs/all; ls mnt/dfs/.snapshot/one*/all/small");
+        b.ok("mkdir plain; dfs mount -o snapdir=none plain; test ! -e plain/.snapshot; dfs umount plain; mkdir mnt/dfs/all/.snapshot
+              test -z \"$(ls each/all/.snapshot)\"; dfs umount each; rm -r mnt/dfs/all; ls mnt/dfs/.snapshot/one*/all/small");
     }
 
     #[test]
@@ -63,7 +63,7 @@ mod waiting_as_root {
         three_lines([&a, &b, &c]);
         a.ok("dfs master lead a; mkdir -p mnt/dfs/d/e; cd mnt/dfs/d; seq 3000000 | tee e/first > e/second; dfs snapshot create old; rm -r e");
         let reader = b.start(
-            "top=$PWD; cd mnt/dfs/d/.snapshot/old/e; exec 3< first; head -c 9 <&3 > $top/read; touch $top/opened
+            "top=$PWD; cd mnt/dfs/.snapshot/old/d/e; exec 3< first; head -c 9 <&3 > $top/read; touch $top/opened
              until test -e $top/continue; do sleep 0.1; done
              cat <&3 >> $top/read; seq 3000000 | cmp - $top/read; cmp second $top/read; test \"$(ls | xargs)\" = 'first second'",
         );
@@ -98,7 +98,7 @@ mod waiting_as_root {
             .for_each(|one| one.end(shell::PATIENCE).assert_success());
         for n in 1..=count {
             c.ok(&format!(
-                "rm -rf copy; cp -a mnt/dfs/w/.snapshot/s{n} copy; git -C copy/repo fsck --full
+                "rm -rf copy; cp -a mnt/dfs/.snapshot/s{n}/w copy; git -C copy/repo fsck --full
                  test $(sqlite3 copy/db 'pragma integrity_check') = ok; git -C copy/repo rev-parse HEAD >> heads"
             ));
         }
@@ -116,12 +116,12 @@ mod waiting_as_root {
         );
         let reads = |path: &str| {
             format!(
-                "{AS}; cd mnt/dfs; cat .snapshot/s/{path} > /dev/null; as 12 cat .snapshot/s/{path}"
+                "{AS}; cd mnt/dfs; cat .snapshot/s/{path} > /dev/null; as 1012 cat .snapshot/s/{path}"
             )
         };
-        b.ok(&(reads("d/group") + "; as 12 cat .snapshot/s/blind/f blind/.snapshot/s/f"));
+        b.ok(&(reads("d/group") + "; as 1012 cat .snapshot/s/blind/f"));
         b.fails(
-            &format!("{AS}; as 12 ls mnt/dfs/.snapshot/s/blind"),
+            &format!("{AS}; as 1012 ls mnt/dfs/.snapshot/s/blind"),
             "denied",
         );
         for (path, change) in [
@@ -135,8 +135,10 @@ mod waiting_as_root {
                 .iter()
                 .for_each(|one| _ = one.fails(&reads(path), "denied"));
         }
-        a.ok("rm mnt/dfs/d/secret");
         b.ok(&reads("d/secret"));
+        a.ok("echo new > mnt/dfs/d/secret");
+        b.fails(&reads("d/secret"), "denied");
+        a.ok("rm mnt/dfs/d/secret");
         a.ok("dfs forget mnt/dfs/d/secret | grep 'named snapshots s'");
         b.fails("cat mnt/dfs/.snapshot/s/d/secret", "No such file");
 

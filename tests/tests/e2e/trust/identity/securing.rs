@@ -121,7 +121,6 @@ async fn start_and_init(
     let line = format!("dfs-master --reserve 1MiB --log-segment 1MiB {options}");
     let mut settings = Settings::parse_from(line.split_whitespace());
     settings.data = data.to_owned();
-    settings.listen.retain(|_| options.contains("--listen"));
     let life = CancellationToken::new();
     let running = daemon::start(settings, Arc::new(SystemClock), life.clone()).await?;
     let socket = running.addresses.last().unwrap();

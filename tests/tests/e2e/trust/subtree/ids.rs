@@ -27,7 +27,7 @@ mod as_root {
                 ann grep -r text ann tmp; fails denied $line
             done
             for line in rm 'chmod 666' 'chown 0' 'setfacl -m o:w' 'dfs rm'; do fails 'not permitted' $line tmp/public; done
-            for past in .snapshot/first/$file ann/open/.snapshot/first/file; do ann cat $past; fails '' cat $past; done
+            ann cat .snapshot/first/$file; fails '' cat .snapshot/first/$file
             cat tmp/{linked,public,listed}; ann ln tmp/linked ann/again; cat tmp/linked
             mkdir tmp/own; dfs put ../../new tmp/own; chmod 600 tmp/own/new; mv tmp/own/new tmp; says new ls tmp
             fails 'not permitted' mv tmp/new tmp/public; rm tmp/new; dfs undo tmp/new; says 'keep their past' dfs forget tmp

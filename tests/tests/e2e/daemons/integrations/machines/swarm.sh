@@ -19,6 +19,8 @@ on "$from" 'docker logs -f $(docker ps -q)' > acknowledged 2> /dev/null &
 await exceeds 100 grep -c . acknowledged
 began=$SECONDS
 unplug "$from"
+await on $to 'docker ps -aq | grep -q .'
+echo "Swarm created the container after $((SECONDS - began)) s"
 await on $to 'docker logs $(docker ps -q) | grep -q "^[0-9]"'
 echo "the service wrote again after $((SECONDS - began)) s"
 next=$(on $to 'docker logs $(docker ps -q) | sed -n 1p')

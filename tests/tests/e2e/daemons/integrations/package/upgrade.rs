@@ -39,7 +39,7 @@ fn an_upgrade_from_the_release_preserves_data_and_settings() {
             eventually sh -c 'dfs minion list --master 127.0.0.1:7400 | grep "^ *1  *alive"'
             mount -t dfs 127.0.0.1:7400 /mnt
         }
-        echo 'copies = 1' >> /etc/dfs/master.toml; echo 'rack = "r1"' >> /etc/dfs/minion.toml
+        printf '%s\n' 'copies = 1' 'listen = ["127.0.0.1:7400"]' >> /etc/dfs/master.toml; echo 'rack = "r1"' >> /etc/dfs/minion.toml
         sha256sum /etc/dfs/*.toml > /srv/sums
         start
         DFS_BIN=/usr/bin /srv/quickstart

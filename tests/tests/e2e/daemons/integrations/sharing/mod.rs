@@ -4,10 +4,17 @@
 //! another. All its processes end with its namespaces.
 
 use super::search_path;
-use dfs_tests::{cluster::Cluster, shell};
+use dfs_tests::{
+    cluster::{Cluster, Shape},
+    shell,
+};
 
 fn run(scenario: &str) {
-    let cluster = Cluster::with_mounts(2);
+    let cluster = Cluster::of(Shape {
+        mounts: 2,
+        mount: Vec::from_iter((scenario == "smb").then(|| "-osnapdir_all".to_owned())),
+        ..Shape::default()
+    });
     // Without a terminal, smbpasswd reads the password from its input.
     shell::ok(&format!(
         "ulimit -S -v unlimited; PATH={:?}
