@@ -11,19 +11,26 @@ use dfs_proto::{
     id::InodeId,
     volume::{Force, Standing, VolumeCall},
 };
-use std::{
-    thread::sleep,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The time for which a start waits for an owner that answers. In a planned move, that owner is just stopping.
 const HANDOVER: Duration = Duration::from_secs(8);
 
 /// The pause between two attempts.
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// The use that keeps a taken volume here until its container starts.
 pub(super) const TAKEN: &str = "dfs volumes take";
+
+/// Blocks between two looks at another machine's use of a volume.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "nothing announces the end of that use"
+)]
+pub(super) fn pause() {
+    std::thread::sleep(PAUSE);
+}
 
 impl Store {
     /// Makes a directory a volume. One that several machines have used without ownership becomes shared.
@@ -96,7 +103,7 @@ impl Store {
                 Err(Error::Owned { .. } | Error::Lost(_)) if Instant::now() < until => drop(lock),
                 claimed => return Ok((lock, claimed?)),
             }
-            sleep(PAUSE);
+            pause();
         }
     }
 

@@ -8,7 +8,7 @@ use super::{
     error::Error,
     marks::{Mark, Use},
     options::Options,
-    ownership::{PAUSE, TAKEN},
+    ownership::{TAKEN, pause},
     store::{Lock, Store},
     tend::{self, Tender},
     uses::{self, Pending},
@@ -276,7 +276,7 @@ impl Plugin {
             let is_fading =
                 |marks: Vec<Mark>| !marks.is_empty() && !marks.iter().any(Mark::is_running);
             while is_fading(own.store.marks.of(&name)?) && Instant::now() < until {
-                std::thread::sleep(PAUSE);
+                pause();
             }
             own.store.remove(&name, &abandoned)?;
             tracing::info!(name, "removed a volume");
