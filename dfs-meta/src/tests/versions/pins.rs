@@ -235,8 +235,9 @@ fn a_rename_within_its_directory_hides_no_file_from_a_colleague() {
             "mv /team/f X",
             "snap; mv /team/f X",
         ] {
-            let bench =
-                &mut Script::after("mkdir /team; mkdir /private; chmod /private 700; put /team/f");
+            let bench = &mut Script::after(
+                "mkdir /team; chmod /team 777; mkdir /private; chmod /private 700; put /team/f",
+            );
             for step in [
                 HistoryChange::Index,
                 HistoryChange::Index,
