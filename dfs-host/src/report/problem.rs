@@ -283,6 +283,10 @@ problems! {
         format!("The last scheduled backup is {} old.", span(age_ms)),
         "See `journalctl -u dfs-backup` on the machine that makes them, or end the schedule with `sudo dfs backup --unschedule`.",
     );
+    BackupIncomplete BACKUP_INCOMPLETE "backup_incomplete" { number: u64 } => say(
+        format!("The newest backup of the masters needs {} that no minion can read, so its restore would lose files.", count(number, "block")),
+        "Bring back any missing minion, or make a new backup with `sudo dfs backup FOLDER`.",
+    );
     OffsiteLate OFFSITE_LATE "offsite_late" { age_ms: u64, has_one: bool } => say(
         match has_one {
             true => format!("The last complete off-site backup is {} old.", span(age_ms)),

@@ -63,7 +63,21 @@ pub(crate) fn alarms(leader: &Leader) -> impl Iterator<Item = Alarm> {
         host: leader.host.name.clone(),
         why,
     });
-    let problems = late.into_iter().chain(fault).map(Problem::alarm);
+    let lost = leader
+        .repair
+        .replicas
+        .survey
+        .lock()
+        .last()
+        .map(|last| last.lost_for_backup);
+    let lost = lost
+        .filter(|number| *number > 0)
+        .map(|number| Problem::BackupIncomplete { number });
+    let problems = late
+        .into_iter()
+        .chain(lost)
+        .chain(fault)
+        .map(Problem::alarm);
     problems.chain(unexported(leader).filter(|_| is_export_overdue(leader)))
 }
 

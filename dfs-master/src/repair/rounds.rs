@@ -15,7 +15,10 @@ use dfs_host::paging;
 use dfs_meta::{
     cold::{Form, form, forms},
     reader::{BlockState, Reader},
-    tables::{rows::StripeRow, txn::Rows},
+    tables::{
+        rows::{RetainedRow, StripeRow},
+        txn::Rows,
+    },
 };
 use dfs_proto::{
     error::FsError,
@@ -104,7 +107,9 @@ async fn plan_touched(repair: &Repair, files: Vec<BlockId>) -> Result<(), FsErro
     {
         let mut survey = repair.replicas.survey.lock();
         let lacked = survey.last().is_some_and(|last| {
-            !last.under_replicated.is_empty() || last.unreadable_past.is_some()
+            !last.under_replicated.is_empty()
+                || last.unreadable_past.is_some()
+                || last.lost_for_backup > 0
         });
         if lacks || lacked || is_draining || found.has_queued {
             survey.stir();
@@ -164,6 +169,27 @@ fn doubt(repair: &Repair, page: &[Form], is_intact: bool) -> BTreeMap<BlockId, A
     examined
 }
 
+/// The users of a block that has only `good` copies, which are too few.
+fn use_of(repair: &Repair, block: BlockId, good: usize, found: Option<&Finding>) -> Use {
+    let used = match repair.reader.is_used(block) {
+        Ok(false) => Use::Nothing,
+        _ if good == 0 => {
+            findings::use_of(&repair.reader.view_tables(), block, found).unwrap_or(Use::Present)
+        }
+        _ => Use::Present,
+    };
+    let is_retained = || {
+        matches!(
+            repair.reader.view_tables().row::<RetainedRow>(block),
+            Ok(Some(_))
+        )
+    };
+    match used {
+        Use::Nothing | Use::Past if good == 0 && is_retained() => Use::Backup,
+        used => used,
+    }
+}
+
 /// Counts and plans the next page. Returns whether it has ended the round.
 async fn scan_page(repair: &Repair) -> Result<bool, FsError> {
     let (began, applied, present) = (repair.now(), repair.reader.applied(), alive(repair));
@@ -193,14 +219,8 @@ async fn scan_page(repair: &Repair) -> Result<bool, FsError> {
                 && (is_intact || !repair.replicas.is_damaged(file, minion))
                 && !flawed.contains(&(file, minion))
         };
-        let use_of = |block, good| match repair.reader.is_used(block) {
-            Ok(false) => Use::Nothing,
-            _ if good == 0 => {
-                let found = examined.get(&block).map(Arc::as_ref);
-                findings::use_of(&repair.reader.view_tables(), block, found).unwrap_or(Use::Present)
-            }
-            _ => Use::Present,
-        };
+        let use_of =
+            |block, good| use_of(repair, block, good, examined.get(&block).map(Arc::as_ref));
         let spent = examined.iter().filter(|(_, found)| found.is_spent());
         survey.spent = spent.map(|(block, _)| *block).collect();
         survey.page(&page, copies, there, use_of)

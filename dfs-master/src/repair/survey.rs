@@ -34,6 +34,8 @@ pub struct Tally {
     pub blocks: u64,
     /// The number of blocks without a good copy that only snapshots use, and the first one.
     pub unreadable_past: Option<(u64, BlockId)>,
+    /// The number of blocks without a good copy that the newest backup of the masters refers to.
+    pub lost_for_backup: u64,
 }
 
 /// The users of a block.
@@ -41,6 +43,8 @@ pub struct Tally {
 pub enum Use {
     /// No file.
     Nothing,
+    /// A backup of the masters, and no present file. This matters only for a block without a good copy.
+    Backup,
     /// Only snapshots. This matters only for a block without a good copy.
     Past,
     /// Files whose bytes are all readable, although the block has no good copy.
@@ -78,6 +82,7 @@ impl Tally {
         }
         match use_of(*block, good) {
             Use::Nothing => {}
+            Use::Backup => self.lost_for_backup += 1,
             Use::Past if good == 0 => self.unreadable_past.get_or_insert((0, *block)).0 += 1,
             used @ (Use::Past | Use::Readable | Use::Present) => {
                 let good = good.max(usize::from(used == Use::Readable));

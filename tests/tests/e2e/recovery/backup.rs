@@ -4,6 +4,7 @@
 use super::{
     BACKUP, CATCH_UP, announce_recovery, documented, fill, refused, restore, verify, wait_standbys,
 };
+use dfs_host::report::kind;
 use dfs_tests::{
     cluster::{Cluster, Shape},
     kernel, logs, pattern, shell, wait,
@@ -175,6 +176,31 @@ mod waiting {
         assert_eq!(shown(&cluster)["complete"], true);
         let is_well = || shell::run(&cluster.dfs("check")).status.success();
         wait::until(PATIENCE, "the seal of the moved block", is_well);
+        cluster.end();
+    }
+
+    #[test]
+    fn the_loss_of_a_retained_block_is_an_alarm_until_the_next_backup() {
+        let mut cluster = compacted_since_a_backup(None, 4 * MIB);
+        cluster.announce(&[logs::MINION_DOWN, logs::DAMAGE].concat());
+        let is_raised = |cluster: &Cluster| {
+            let alarms = cluster.status().alarms;
+            alarms
+                .iter()
+                .any(|one| one.label.kind == kind::BACKUP_INCOMPLETE)
+        };
+        assert!(!is_raised(&cluster));
+        cluster.minions[0].kill();
+        let blocks = fs::read_dir(cluster.minion_data(0).join("blocks")).expect("lists");
+        let oldest = blocks.map(|one| one.expect("lists").path()).min();
+        fs::remove_file(oldest.expect("has blocks")).expect("removes");
+        cluster.start_minion(0);
+        cluster.wait_alive();
+        wait::until(PATIENCE, "the alarm", || is_raised(&cluster));
+        let next = cluster.folder().join("next");
+        dfs(&cluster, &format!("backup {next:?}"));
+        wait::until(PATIENCE, "the end of the alarm", || !is_raised(&cluster));
+        pattern::verify(&cluster.path().join("photo"), 1, 200_000).expect("is whole");
         cluster.end();
     }
 

@@ -18,6 +18,7 @@ fn each_alarm_with_a_command_has_a_test() {
         "masters/snapshots/named",
         "masters/snapshots/offsite",
         "masters/volumes/past",
+        "recovery/backup",
     ]);
     let tests = String::from_iter(tests.map(|name| source(&format!("tests/tests/e2e/{name}.rs"))));
     let table = source("dfs-host/src/report/problem.rs");
