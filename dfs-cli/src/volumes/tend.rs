@@ -202,9 +202,7 @@ impl Round<'_> {
                 "{} has a container for it, and does not answer",
                 engine.program()
             ),
-            None if self.store.bound()?.contains(&lost.name) => {
-                "a program binds its directory".to_owned()
-            }
+            None if self.is_bound(lost)? => "a program binds its directory".to_owned(),
             None => {
                 self.store.ask(VolumeCall::Surrender(lost.volume))?;
                 tracing::info!(
@@ -217,6 +215,13 @@ impl Round<'_> {
         Err(Error::Program(format!(
             "it has moved, and stays fenced while {why}"
         )))
+    }
+
+    /// Whether a program binds a lost volume. After a rollback, the bind may show either name of its directory.
+    fn is_bound(&self, lost: &Tenure) -> Result<bool, Error> {
+        let (bound, present) = (self.store.bound()?, self.store.volumes()?);
+        let is_lost = |name: &String| *name == lost.name || present.get(name) == Some(&lost.volume);
+        Ok(bound.iter().any(is_lost))
     }
 
     /// Claims a volume that a container has got without a claim, as after an upgrade or a restart by Podman.

@@ -145,6 +145,11 @@ mod waiting_as_root {
         assert_eq!(listed(&a, "db")["owner"], "b");
         a.ok("dfs volumes restore db --at good; dfs volumes take $(ls mnt/dfs/volumes | grep before)");
         b.host().find(a.host());
+        // The bind now shows the directory's new name.
+        b.until(
+            "ls -l mnt/dfs/volumes || true; grep 'volumes/db.before.*/in ' /proc/self/mountinfo",
+        );
+        b.until("grep 'stays fenced' plugin.log");
         assert_eq!(working(&b, ALL_CALLS), "other");
         b.until(&format!(
             "({} || true) | grep 'must stop first'",
@@ -157,7 +162,7 @@ mod waiting_as_root {
     fn a_volume_that_two_machines_use_at_the_upgrade_becomes_shared() {
         let (_machines, [a, b]) = Machines::named(["a", "b"]);
         one_master(&[&a, &b]);
-        a.ok("dfs volumes enable; cd mnt/dfs/volumes; mkdir db single .users; touch .users/{db@a,db@b,single@b}");
+        a.ok("dfs volumes enable; cd mnt/dfs/volumes; mkdir db single .users; touch db/uploads .users/{db@a,db@b,single@b}");
         a.ok(SERVE);
         enable(&b);
         a.until("dfs volumes list | grep single");
