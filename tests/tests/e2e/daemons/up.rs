@@ -1,6 +1,7 @@
 //! `dfs up` and `dfs down`, with `dfs` alone in a folder.
 //!
 //! Each test has its own mount, network and process namespaces, so it sees no other cluster.
+//! They stand for a machine, so its mounts use write-behind.
 
 use dfs_tests::{process::binary, shell};
 use std::path::Path;
@@ -15,7 +16,7 @@ for own in /run /var/lib /var/log; do mount -t tmpfs tmpfs $own; done
 mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse
 install -D "$DFS" /run/bin/dfs; install -d -o $OWNER /run/home; cd /run/home
 exec setpriv --reuid=$OWNER --regid=$OWNER --clear-groups \
-    env -i $(env | grep '^DFS_[A-Z_]*\(THREADS\|TRANSACTIONS\)=') HOME=$PWD PATH=/run/bin:/usr/bin:/bin:/usr/sbin bash -euo pipefail -c "$SCRIPT"
+    env -i $(env | grep '^DFS_[A-Z_]*\(THREADS\|TRANSACTIONS\)=') DFS_FUSE_SUPERVISED=true HOME=$PWD PATH=/run/bin:/usr/bin:/bin:/usr/sbin bash -euo pipefail -c "$SCRIPT"
 "#;
 
 const FUNCTIONS: &str = r#"
@@ -38,7 +39,7 @@ pub(crate) const NOBODY: u32 = 65534;
 pub(crate) fn on_a_machine(dfs: &Path, user: u32, script: &str) {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     shell::ok(&format!(
-        "ulimit -S -v unlimited; export DFS_FUSE_SUPERVISED=true DFS={dfs:?} OWNER={user} SCRIPT={}
+        "ulimit -S -v unlimited; export DFS={dfs:?} OWNER={user} SCRIPT={}
          exec unshare --mount-proc --net --pid --kill-child setsid bash -euo pipefail -c {}",
         quoted(&format!("{FUNCTIONS}{script}\nexit")),
         quoted(MACHINE)

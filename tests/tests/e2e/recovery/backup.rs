@@ -184,10 +184,8 @@ mod waiting {
         let mut cluster = compacted_since_a_backup(None, 4 * MIB);
         cluster.announce(&[logs::MINION_DOWN, logs::DAMAGE].concat());
         let is_raised = |cluster: &Cluster| {
-            let alarms = cluster.status().alarms;
-            alarms
-                .iter()
-                .any(|one| one.label.kind == kind::BACKUP_INCOMPLETE)
+            let status = shell::run(&cluster.dfs("status --json"));
+            status.output.contains(kind::BACKUP_INCOMPLETE)
         };
         assert!(!is_raised(&cluster));
         cluster.minions[0].kill();

@@ -64,6 +64,7 @@ fn each_dfs_command_of_a_remedy_exists_with_its_options() {
     for command in commands {
         // A placeholder such as {minion} passes as a name.
         let (dfs, words) = (binary("dfs"), command.trim_end_matches(" -- {}"));
+        let words = words.replace("{mebibytes}", "1");
         shell::ok(&format!("'{}' {words} --help", dfs.display()));
     }
 }

@@ -72,7 +72,8 @@ mod waiting_as_root {
                  for file in table:4M log:64K; do
                      (echo $round; head -c ${{file#*:}} /dev/urandom) | dd of={DB}/${{file%:*}} bs=1M iflag=fullblock conv=notrunc,fsync status=none
                  done
-                 dfs snapshot create
+                 # Only the last snapshot of a second has a name.
+                 dfs snapshot create; at=$(date +%s); until test $(date +%s) -gt $at; do sleep 0.05; done
              done"
         ));
         await_kind(&a, kind::VOLUME_PAST_CUT, true);
