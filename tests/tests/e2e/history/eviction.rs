@@ -40,7 +40,7 @@ fn the_past_of_a_quota_is_bounded_and_loses_its_largest_files() {
         dfs snapshot create; rm job/note free
         for n in 7 8 6; do head -c ${n}M /dev/zero > job/$n; dfs snapshot create; rm job/$n; done",
     );
-    let evicted = "says '8.00 MiB of /job/8, for the quota' dfs status";
+    let evicted = "says '8.00 MiB of /job/8, for a quota' dfs status";
     wait::until(PATIENCE, "the eviction", || holds(&cluster, evicted));
     wait::until(PATIENCE, "its end", || {
         holds(&cluster, "says 'hold 43' dfs snapshot space")
