@@ -93,10 +93,15 @@ impl Threads {
     pub(super) fn pending_ticks(&self, receiver: Receiver) -> Option<u64> {
         let thread = (receiver.thread()).filter(|_| !self.has(receiver, Proof::Applied))?;
         procfs::state(thread).filter(|state| *state == 'R')?;
-        // `stat` has the time too, but blocks during an execve(2) on some kernels.
-        let times = procfs::read(format_args!("{thread}/task/{thread}"), "schedstat")?;
-        let nanoseconds: u64 = times.split(' ').next()?.parse().ok()?;
-        Some(nanoseconds / 10_000_000)
+        let read = |file| procfs::read(format_args!("{thread}/task/{thread}"), file);
+        let times = read("schedstat").unwrap_or_default();
+        // `stat` blocks during an execve(2) on some kernels, and others are built without `schedstat`.
+        if let Some(Ok(nanoseconds @ 1..)) = times.split(' ').next().map(str::parse::<u64>) {
+            return Some(nanoseconds / 10_000_000);
+        }
+        let stat = read("stat")?;
+        let ticks = |number| procfs::stat_field(&stat, number)?.parse::<u64>().ok();
+        Some(ticks(14)? + ticks(15)?)
     }
 
     /// One receiver whose proof covers an `earlier` one too.
