@@ -32,7 +32,7 @@ const CAPABILITY: &[u8] = b"security.capability";
 const TRUSTED: &[u8] = b"trusted.";
 
 impl Past {
-    /// Whether the current caller finds the hidden directory under this name. `None` if nobody does.
+    /// Whether the current caller finds the hidden directory under this name. `None` if no user gets it there.
     ///
     /// A server that maps requests to paths must not serve the past. It often owns its files, so permissions do not stop it.
     pub(crate) fn shows_snapdir(&self, parent: InodeId, name: &Name) -> Option<bool> {

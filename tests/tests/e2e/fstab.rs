@@ -123,7 +123,7 @@ mod as_root {
             r#"daemon() { pgrep -f "dfs-fuse.*$PWD/m"; }
             for point in m "$PWD/m"; do
                 dfs mount "$M" m; unshare --mount umount "$point"; daemon
-                exec 7>> m/file; code=0; umount "$point" 2> out || code=$?; test $code = 32; grep '^dfs: ' out
+                exec 7>> m/file; code=0; umount -v -n "$point" 2> out || code=$?; test $code = 32; grep '^dfs: ' out
                 echo stored >&7; exec 7>&-; umount "$point"; fails daemon
             done
             dfs mount "$M" m; test "$(grep -c stored m/file)" = 2"#,
