@@ -274,7 +274,8 @@ impl Reader {
 
     /// Records that the window's entries are being sent to the kernel.
     fn before_reply(&self, directory: InodeId, window: &mut Window, cache_grant: &CacheGrant<'_>) {
-        self.invalidator.note_listed([directory]);
+        self.invalidator.note_reply([]);
+        self.invalidator.note_listed(directory);
         let of = window.version();
         let certain = of.filter(|_| of == version(cache_grant, directory));
         window.set_version(certain);
@@ -293,9 +294,14 @@ impl Reader {
         let attr = kept.attr.as_ref();
         // An invalidation has no effect until the kernel has instantiated the inode from this
         // reply.
-        self.invalidator.note_listed(attr.map(|attr| attr.inode));
+        if let Some(attr) = attr {
+            self.invalidator.note_listed(attr.inode);
+        }
         let both = kept.attr_for.min(kept.name_for);
-        let both = self.invalidator.entries().timeout(both);
+        let leased = both * u32::from(P::ATTRS);
+        let both = self
+            .invalidator
+            .grant((parent, &entry.name), Some(entry.kind), leased);
         let directory = attr.filter(|attr| attr.kind == FileKind::Directory);
         let (known, both) = match attr.map(|attr| self.invalidator.presentable(attr, both)) {
             Some((shown, left)) => (attr::to_kernel(&shown), left),

@@ -1,8 +1,7 @@
 //! Sends entry and attribute replies to the kernel, with cache timeouts bounded by the lease.
 //!
 //! Each reply is sent under a [`Dfs::cache_grant`], which holds off recalls, and is recorded. The
-//! kernel applies the reply slightly later, so a recall in between must invalidate twice (see
-//! `forget`).
+//! kernel applies the reply later, and a recall in between must wait for that.
 
 use crate::{
     answer::Refuse,
@@ -10,7 +9,7 @@ use crate::{
     invalidation::{Invalidator, References},
     retries, top,
 };
-use dfs_client::{CacheGrant, Dfs, Kept};
+use dfs_client::{CacheGrant, CacheHolder, Dfs, Kept};
 use dfs_proto::{
     attr::{Attr, FileKind},
     id::InodeId,
@@ -113,10 +112,13 @@ impl Replier {
         // A lookup also yields the owner, which is recalled only while the attributes are
         // cacheable.
         let name_for = match kept.attr_for.is_zero() {
+            // A new size makes the kernel wait for the file's reads, before the name's timeout begins.
+            _ if named.is_some_and(|inode| self.dfs.is_open_and_changing(inode)) => Duration::ZERO,
             true => kept.name_for,
             false => kept.name_for.min(kept.attr_for),
         };
-        let name_for = self.invalidator.entries().timeout(name_for);
+        let kind = kept.attr.as_ref().map(|attr| attr.kind);
+        let name_for = self.invalidator.grant((parent, name), kind, name_for);
         let generation = Generation(named.map_or(0, |inode| cache_grant.announce(inode)));
         reply.entry_with_ttls(&attr_for, &name_for, &current, generation);
     }
@@ -167,7 +169,8 @@ impl Replier {
         };
         self.references.add(&attr, name.map(|name| (parent, name)));
         let (attr, ttl) = self.invalidator.presentable(&attr, ttl);
-        let ttl = self.invalidator.entries().timeout(ttl);
+        let grant = |name| self.invalidator.grant((parent, name), Some(attr.kind), ttl);
+        let ttl = name.map_or(ttl, grant);
         let generation = Generation(cache_grant.announce(attr.inode));
         reply.created(&ttl, &attr::to_kernel(&attr), generation, handle, flags);
     }
@@ -177,18 +180,16 @@ impl Replier {
     pub(crate) fn moved(
         &self,
         reply: ReplyEmpty,
-        (parent, name): (InodeId, &Name),
-        (other_parent, other_name): (InodeId, Option<&Name>),
+        to: (InodeId, &Name),
+        from: (InodeId, &Name),
+        exchanges: bool,
     ) {
         let cache_grant = self.dfs.cache_grant();
-        let is_kept = |parent, name| {
+        self.invalidator.note_moved([to, from]);
+        for (parent, name) in [to].into_iter().chain(exchanges.then_some(from)) {
             let kept = cache_grant.name(parent, name);
-            kept.is_some_and(|kept| !kept.name_for.is_zero())
-        };
-        if other_name.is_some_and(|name| !is_kept(other_parent, name)) || !is_kept(parent, name) {
-            self.invalidator.name(parent, name);
-            if let Some(name) = other_name {
-                self.invalidator.name(other_parent, name);
+            if kept.is_none_or(|kept| kept.name_for.is_zero()) {
+                self.invalidator.forget_name(parent, name);
             }
         }
         reply.ok();

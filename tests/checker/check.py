@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Checks seeded system calls on three real mounts: in turns, at once, in shared pages, and beside a stall.
+"""Checks seeded system calls on three real mounts: in turns, at once, in shared pages, beside a locked
+directory, and beside a stall.
 
 Each part starts a cluster from DFS_BIN in its own namespaces, which needs root. DFS_KEEP=1 preserves
 the logs of a failed part. The exit code is 1 after a finding, and 2 if the checker itself fails.
@@ -22,6 +23,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+import names
 import once
 import pages
 import stall
@@ -30,7 +32,13 @@ from cluster import MNT_DETACH, Cluster, fuse_mounts
 from system import BROKEN, FOUND, STEP, announce, join, last_step, libc, require, spawn
 
 # Each part's round, the rounds of its short form, and its share of a long run.
-PARTS = {"turns": (turns.run, 3, 3), "once": (once.run, 100, 6), "pages": (pages.run, 8, 2), "stall": (stall.run, 1, 1)}
+PARTS = {
+    "turns": (turns.run, 3, 3),
+    "once": (once.run, 100, 6),
+    "pages": (pages.run, 8, 2),
+    "names": (names.run, 12, 2),
+    "stall": (stall.run, 1, 1),
+}
 NEW_MOUNTS, NEW_PIDS, NEW_NETWORK = 0x20000, 0x20000000, 0x40000000
 
 
@@ -48,7 +56,7 @@ def parse() -> argparse.Namespace:
     add("--silence", type=float, default=120, help="seconds without progress that count as a hang")
     add("--findings", type=int, default=1, help="failed rounds that end a part")
     options = parser.parse_args()
-    options.parts = [part for part in options.parts if part != "stall" or not options.mounts]
+    options.parts = [part for part in options.parts if part not in ("names", "stall") or not options.mounts]
     return options
 
 

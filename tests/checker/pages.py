@@ -1,7 +1,7 @@
 """In shared pages: programs on several mounts change disjoint bytes of the same pages of one mapped file.
 
-Each program must always find its own bytes, and all mounts must have everyone's afterwards. The seed selects the file's
-first content, and a mishap that occurs while pages are dirty.
+Each program must always find its own bytes, on another mount too once its msync has returned. All mounts must have
+everyone's afterwards. The seed selects the file's first content, and a mishap that occurs while pages are dirty.
 """
 
 import mmap
@@ -44,9 +44,10 @@ class Array:
         wrong = [cell.start for cell in self.cells(rank) if found[cell] != self.model[cell]]
         require(not wrong, f"{where} lacks the bytes of program {rank} at {wrong[:5]}")
 
-    def play(self, path: str, rank: int, random: Random) -> None:
+    def play(self, path: str, elsewhere: str, rank: int, random: Random) -> None:
         fd, cells = os.open(path, os.O_RDWR), self.cells(rank)
         mapping, writes = Mapping(fd), random.choice([0, 0, 0.1, 0.5])
+        witness = Mapping(os.open(elsewhere, os.O_RDONLY), writable=False)
         while not self.is_over[0]:
             # Few values make it likely that a store restores an earlier one.
             cell = random.choice(cells[: random.choice([2, len(cells)])])
@@ -58,6 +59,8 @@ class Array:
             time.sleep(random.choice([0, 0, 0.002, 0.01]))
             if (then := random.random()) < 0.25:
                 mapping.sync()
+                if then < 0.15:
+                    self.compare(witness.load(0, self.size), rank, "after an msync, another mount")
             elif then < 0.3:
                 mapping.close()
                 mapping = Mapping(fd)
@@ -85,7 +88,8 @@ def run(cluster: Cluster, roots: list[str], seed: int) -> int:
     step = f"pages {seed}: {size} bytes in cells of {array.width}, mounts {mounts}, mishap: {mishap}"
     announce(step)
     array.make(f"{random.choice(roots)}/file", stored, random)
-    plays = [partial(array.play, f"{roots[mount]}/file", n, Random(seed + n)) for n, mount in enumerate(mounts)]
+    paths = [f"{roots[mount]}/file" for mount in mounts]
+    plays = [partial(array.play, path, paths[n - 1], n, Random(seed + n)) for n, path in enumerate(paths)]
     children = [spawn(play) for play in plays]
     array.await_steps(step, children)
     if mishap == "reload":

@@ -33,9 +33,7 @@ impl Adapter {
         let (name, value) = (Bytes::from_static(kind.name()), ids::acl(value));
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let (root, squash) = (self.root.clone(), self.squash());
-        let held = self.holds_directory(asked.inode);
         let work = async move {
-            let _held = held;
             squash.check(asked.inode, Need::Xattr(&name)).await?;
             let known = dfs.getattr(asked.inode).await?;
             caller.check_acl_change(&known)?;

@@ -81,23 +81,26 @@ impl Adapter {
             }
             if for_size || is_padded {
                 invalidator
-                    .raise_size(asked.inode, || dfs.cache_grant().size(asked.inode))
+                    .raise_size((asked.inode, &looking), || {
+                        dfs.cache_grant().size(asked.inode)
+                    })
                     .await;
             }
-            Ok(attr)
+            Ok((attr, looking))
         };
         let (replier, root, since) = (self.replier.clone(), self.root.clone(), Instant::now());
-        self.answers.later(asked, reply, work, move |reply, attr| {
-            // The kernel would discard the reply, and check the former owner. ESTALE restarts the path.
-            let restarts = before.is_some_and(|before| before != ownership(&attr))
-                && (looking.is_overtaken() || root.has_recalled(asked.inode, since))
-                && caller::is_walking();
-            match restarts {
-                true => reply.refuse(Errno::ESTALE),
-                false => replier.looked_up(reply, attr),
-            }
-            drop(looking);
-        });
+        self.answers
+            .later(asked, reply, work, move |reply, (attr, looking)| {
+                // The kernel would discard the reply, and check the former owner. ESTALE restarts the path.
+                let restarts = before.is_some_and(|before| before != ownership(&attr))
+                    && (looking.is_overtaken() || root.has_recalled(asked.inode, since))
+                    && caller::is_walking();
+                match restarts {
+                    true => reply.refuse(Errno::ESTALE),
+                    false => replier.looked_up(reply, attr),
+                }
+                drop(looking);
+            });
     }
 
     /// Whether the current request needs only the permissions of a hot directory.
@@ -155,9 +158,7 @@ impl Adapter {
         // The kernel announces a write or fallocate that drops privileges with an empty setattr.
         let kills = set.kill_privileges && set.mode.is_none();
         let outsider = kills.then(|| self.outsider(request, inode)).flatten();
-        let held = self.holds_directory(asked.inode);
         let work = async move {
-            let _held = held;
             if cut.is_none() {
                 squash.check(asked.inode, Need::Set(&set)).await?;
             }

@@ -3,6 +3,7 @@
 use super::shared::{ACL_CAPABILITIES, Adapter, BACKGROUND, CAPABILITIES, HeldFile, REQUEST_BYTES};
 use crate::{
     handles::Handles,
+    invalidation::Invalidator,
     record::{PIN, Record},
 };
 use dfs_client::OpenFile;
@@ -11,7 +12,10 @@ use std::sync::Arc;
 
 impl Handles<HeldFile> {
     /// Stores an open file, also in the journal.
-    pub(super) fn hold(&self, held: HeldFile) -> FileHandle {
+    pub(super) fn hold(&self, held: HeldFile, invalidator: &Invalidator) -> FileHandle {
+        if held.writes && held.direct {
+            invalidator.appenders().note_open(held.file.inode());
+        }
         if held.writes {
             held.file.note_writer(held.updates);
         }
@@ -50,7 +54,7 @@ impl Adapter {
                 tracing::debug!("the kernel does not offer {capability:?}");
             }
         }
-        self.invalidator.entries().negotiate(config.capabilities());
+        self.invalidator.negotiate(config.capabilities());
         // Page invalidation on direct writes came in the same kernel release as this capability.
         let direct = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         self.drops_pages = config.capabilities().contains(direct);
@@ -73,7 +77,7 @@ impl Adapter {
             if label == PIN {
                 self.replier.references.inherit(file);
             } else {
-                self.files.hold(HeldFile {
+                let held = HeldFile {
                     file,
                     synced,
                     direct,
@@ -87,7 +91,8 @@ impl Adapter {
                     has_no_turn: false.into(),
                     has_joined: false.into(),
                     truncations: 0.into(),
-                });
+                };
+                self.files.hold(held, &self.invalidator);
             }
         }
         for record in records {

@@ -18,6 +18,9 @@ impl Adapter {
         self.past.release(handle);
         // The file tracks the lock owners of this handle, including flock owners.
         if let Some(held) = self.files.remove(handle) {
+            if held.writes && held.direct {
+                self.invalidator.appenders().note_release(held.file.inode());
+            }
             held.file.release();
         }
     }

@@ -181,14 +181,15 @@ impl Adapter {
             // A direct read uses neither pages nor the kernel's size, so it cannot meet padding.
             // With O_DIRECT alone, it would take a background slot.
             let is_direct = how_opened & libc::O_DIRECT != 0;
-            let bypasses = may_bypass && (is_direct || dfs.may_shrink(&opened.attr));
-            Ok((opened, keeps, bypasses))
+            let grows = || invalidator.appenders().of(asked.inode) > Some(0);
+            let bypasses = may_bypass && (is_direct || dfs.may_shrink(&opened.attr) || grows());
+            Ok((opened, keeps, bypasses, invalidator))
         };
         self.answers.later(
             asked,
             reply,
             work,
-            move |reply, (opened, keeps, bypasses)| {
+            move |reply, (opened, keeps, bypasses, invalidator)| {
                 let mut flags = FopenFlags::empty();
                 flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
                 flags.set(FopenFlags::FOPEN_DIRECT_IO, bypasses);
@@ -213,7 +214,7 @@ impl Adapter {
                     truncations: opened.attr.truncations.into(),
                 };
                 record_appends(&held.file, how_opened);
-                reply.opened(files.hold(held), flags);
+                reply.opened(files.hold(held, &invalidator), flags);
             },
         );
     }
@@ -232,10 +233,6 @@ impl Adapter {
         let (mode, exclusive) = (attr::permissions(mode), flags & libc::O_EXCL != 0);
         let direct = bypasses_page_cache(flags);
         let (dfs, files, replier) = (self.dfs.clone(), self.files.clone(), self.replier.clone());
-        // The kernel does not lock the directory for O_TMPFILE.
-        let held = name
-            .is_some()
-            .then(|| self.invalidator.holds(vec![asked.inode]));
         let (synced, counted) = (is_synced(flags), self.counted.file(flags));
         let (name_here, invalidator) = (name.clone(), self.invalidator.clone());
         let (requester, squash) = (Requester::of(request), self.squash());
@@ -265,7 +262,7 @@ impl Adapter {
         };
         self.change_later(attempt, reply, work, move |reply, ((attr, file), keeps)| {
             record_appends(&file, flags);
-            let handle = files.hold(HeldFile {
+            let held = HeldFile {
                 file,
                 synced,
                 direct,
@@ -279,11 +276,10 @@ impl Adapter {
                 has_no_turn: false.into(),
                 has_joined: false.into(),
                 truncations: attr.truncations.into(),
-            });
-            let mut opened = (handle, direct_flags(flags));
+            };
+            let mut opened = (files.hold(held, &replier.invalidator), direct_flags(flags));
             opened.1.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
             replier.created(reply, (asked.inode, name.as_ref()), attr, opened);
-            drop(held);
         });
     }
 

@@ -6,10 +6,10 @@ mod retry;
 
 use super::shared::{Adapter, asked, caller, done, named};
 use super::squash::Need;
-use crate::{answer::Request as Asked, attr, invalidation::Holds, metrics::Verb, top};
+use crate::{answer::Request as Asked, attr, metrics::Verb, top};
 use dfs_client::{Dfs, Error, Naming, OpenFile, absence};
 use dfs_proto::{
-    attr::{Attr, FileKind},
+    attr::Attr,
     change::{Caller, Make, Remover, RenameMode},
     id::InodeId,
     name::Name,
@@ -141,22 +141,6 @@ impl Adapter {
         }
     }
 
-    /// Marks the directories that the kernel has locked to remove or rename these entries.
-    fn holds_with_entries(&self, entries: &[(InodeId, &Name)]) -> Holds {
-        let below = |(parent, name): &(InodeId, &Name)| {
-            self.invalidator.places().at(&(*parent, (*name).clone()))
-        };
-        let parents = entries.iter().map(|(parent, _)| *parent);
-        let all = Vec::from_iter(parents.chain(entries.iter().filter_map(below)));
-        self.invalidator.holds(all)
-    }
-
-    /// Marks a directory that the kernel has locked to change its attributes.
-    pub(super) fn holds_directory(&self, inode: InodeId) -> Option<Holds> {
-        let is_directory = self.dfs.last_known(inode)?.kind == FileKind::Directory;
-        is_directory.then(|| self.invalidator.holds(vec![inode]))
-    }
-
     /// Creates an inode under a name.
     pub(super) fn make(
         &self,
@@ -171,7 +155,6 @@ impl Adapter {
             return;
         };
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
-        let held = self.invalidator.holds(vec![asked.inode]);
         let (mode, made) = (attr::permissions(mode), name.clone());
         let squash = self.squash();
         // The kernel does not repeat the bind(2) of a socket.
@@ -183,7 +166,6 @@ impl Adapter {
         let attempt = self.attempt(asked, naming);
         self.change_later(attempt, reply, work, move |reply, attr| {
             replier.entry(reply, (asked.inode, &name), Some(attr));
-            drop(held);
         });
     }
 
@@ -206,7 +188,6 @@ impl Adapter {
         };
         let (dfs, is_rmdir) = (self.dfs.clone(), asked.verb == Verb::Rmdir);
         let forget = self.hide_from_listings(asked.inode, name.clone());
-        let held = self.holds_with_entries(&[(asked.inode, &name)]);
         let target = (!is_rmdir).then(|| self.pinnable(asked.inode, &name));
         let references = self.replier.references.clone();
         let (removers, clock) = (self.removers.clone(), self.reader.clock.clone());
@@ -219,7 +200,6 @@ impl Adapter {
         };
         let squash = self.squash();
         let work = async move {
-            let _held = held;
             squash.check(asked.inode, Need::Remove(&name)).await?;
             let Some(target) = target else {
                 let removed = dfs.rmdir_by(asked.inode, &name, remover).await;
@@ -273,10 +253,9 @@ impl Adapter {
         let (asked, to) = (asked(Verb::Rename, parent), top::inode(new_parent));
         let invalidate_listings = self.invalidate_listings([asked.inode, to]);
         let (dfs, squash) = (self.dfs.clone(), self.squash());
-        let held = self.holds_with_entries(&[(asked.inode, &name), (to, &new_name)]);
         let (replier, moved) = (self.replier.clone(), new_name.clone());
         let exchanges = mode == RenameMode::Exchange;
-        let exchanged = exchanges.then(|| name.clone());
+        let left = name.clone();
         let source = dfs.last_named(asked.inode, &name);
         let record = dfs.record_rename(asked.inode, &name);
         let target = self.pinnable(to, &new_name);
@@ -286,7 +265,7 @@ impl Adapter {
         let mut naming = Naming::of(asked.inode, Some(&name));
         naming.names.push((to, new_name.clone()));
         let work = async move {
-            let _held = (held, renaming);
+            let _renaming = renaming;
             let back = if exchanges { asked.inode } else { to };
             squash.check(asked.inode, Need::Move(&name, to)).await?;
             squash.check(to, Need::Move(&new_name, back)).await?;
@@ -309,7 +288,7 @@ impl Adapter {
             reply,
             work,
             move |reply, ()| {
-                replier.moved(reply, (to, &moved), (asked.inode, exchanged.as_ref()));
+                replier.moved(reply, (to, &moved), (asked.inode, &left), exchanges);
                 drop(record);
             },
         );
@@ -328,7 +307,6 @@ impl Adapter {
         };
         let (asked, parent) = (asked(Verb::Link, inode), top::inode(new_parent));
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
-        let held = self.invalidator.holds(vec![parent]);
         let (linked, squash) = (name.clone(), self.squash());
         let work = async move {
             squash.check(asked.inode, Need::Link).await?;
@@ -342,7 +320,6 @@ impl Adapter {
         let attempt = self.attempt(asked, naming);
         self.change_later(attempt, reply, work, move |reply, attr| {
             replier.entry(reply, (parent, &name), Some(attr));
-            drop(held);
         });
     }
 }

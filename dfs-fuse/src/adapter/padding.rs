@@ -33,7 +33,7 @@ impl HeldFile {
                 && dfs.is_open_and_changing(self.file.inode())
     }
 
-    /// Registers a reply's padding if another mount may extend the file. Fails if it is exposed already.
+    /// Registers a reply's padding if the file may grow past the page cache. Fails if it is exposed already.
     pub(super) fn try_pad(
         &self,
         (
@@ -49,6 +49,7 @@ impl HeldFile {
         let may_grow = || {
             dfs.is_open_and_changing(inode)
                 || invalidator.is_dropping(inode)
+                || invalidator.appenders().of(inode).is_some()
                 || dfs.try_getattr(inode).is_none()
         };
         bytes.len() == size as usize || !may_grow() || request.try_pad(offset + bytes.len() as u64)

@@ -51,9 +51,7 @@ impl Adapter {
         let name = Bytes::copy_from_slice(name.as_bytes());
         let value = Bytes::copy_from_slice(value);
         let (dfs, squash) = (self.dfs.clone(), self.squash());
-        let held = self.holds_directory(asked.inode);
         let work = async move {
-            let _held = held;
             squash.check(asked.inode, Need::Xattr(&name)).await?;
             dfs.setxattr(asked.inode, name, value, mode, false).await
         };
@@ -83,9 +81,7 @@ impl Adapter {
         let (asked, caller) = (asked(Verb::Removexattr, inode), Requester::of(request));
         let name = Bytes::copy_from_slice(name.as_bytes());
         let (dfs, squash) = (self.dfs.clone(), self.squash());
-        let held = self.holds_directory(asked.inode);
         let work = async move {
-            let _held = held;
             squash.check(asked.inode, Need::Xattr(&name)).await?;
             if AclKind::of(&name).is_some() && !caller.is_root() {
                 caller.check_acl_change(&dfs.getattr(asked.inode).await?)?;

@@ -32,17 +32,17 @@ static POOLED: Semaphore = Semaphore::const_new(256);
 
 /// The folder in /proc of the thread that sends a notification, once it has begun.
 #[derive(Debug, Default)]
-pub(super) struct Sender(OnceLock<(PathBuf, Instant)>);
+struct Sender(OnceLock<(PathBuf, Instant)>);
 
 impl Sender {
     /// Records the calling thread.
-    pub(super) fn begin(&self) {
+    fn begin(&self) {
         let folder = fs::read_link("/proc/thread-self").unwrap_or_default();
         let _ = self.0.set((folder, Instant::now()));
     }
 
     /// Whether the thread waits for a lock; `None` before it has begun.
-    pub(super) fn is_blocked(&self) -> Option<bool> {
+    fn is_blocked(&self) -> Option<bool> {
         let (folder, since) = self.0.get()?;
         Some(match dfs_host::procfs::state(folder.display()) {
             Some('D') => true,

@@ -1,4 +1,4 @@
-//! Counts the waits for the kernel that have expired. After each, a program may briefly see stale data.
+//! Counts the waits for the kernel that have reached their limit. docs/internals/leases.md lists the effects.
 
 use dfs_host::monitor::{Counters, Operation, Scrape};
 use std::sync::LazyLock;
@@ -7,7 +7,6 @@ dfs_host::operations! {
     /// The bounded waits.
     pub(super) enum Wait {
         Names = "names",
-        NamesBesideChange = "names_beside_change",
         Listing = "listing",
         Reads = "reads",
         Releases = "releases",
@@ -16,10 +15,10 @@ dfs_host::operations! {
 
 static EXPIRIES: LazyLock<Counters<Wait>> = LazyLock::new(Counters::default);
 
-/// Records an expiry. Only the short waits expire on a mount that is merely busy.
+/// Records an expiry. Only those of names and releases occur on a mount that is merely busy.
 pub(super) fn note(wait: Wait) {
     EXPIRIES.of(wait).inc();
-    if !matches!(wait, Wait::NamesBesideChange | Wait::Releases) {
+    if !matches!(wait, Wait::Names | Wait::Releases) {
         tracing::info!(wait = wait.name(), "a wait for the kernel has expired");
     }
 }

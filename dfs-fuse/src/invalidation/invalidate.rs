@@ -4,27 +4,25 @@
 //! Page invalidation waits for page locks, and entry invalidation for the directory lock. Both run
 //! on separate threads, never on a request thread.
 //!
-//! The kernel applies an entry or setattr reply slightly later, in the calling task. Inodes with
-//! such a recent reply are therefore invalidated twice: at once, and after the task's next request or
-//! [`APPLY_DELAY`]. The kernel itself discards a getattr reply that an invalidation overtook (see `looks`).
+//! The kernel applies an entry or setattr reply later, in the calling thread. An invalidation therefore
+//! waits for that thread (see `replied`). The kernel itself discards a getattr reply that an invalidation
+//! overtook (see `looks`).
 
 mod directories;
-mod jobs;
 mod names;
 mod sizes;
 
-pub(crate) use names::Holds;
-
-use self::jobs::{NAME_WAIT, NAMES_WAIT, Names};
+use self::names::Job;
 use super::{
+    appenders::Appenders,
     call::Call,
     drain::drain,
     expiries::{self, Wait},
-    kernel::{Entries, Kernel},
+    kernel::Kernel,
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
     places::Places,
     replied::{APPLY_DELAY, Replied},
-    threads::{Proof, Receiver},
+    threads::Proof,
 };
 use crate::top;
 use crate::wakeups::Handoff;
@@ -32,19 +30,22 @@ use dfs_client::CacheHolder;
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
 use fuser::Notifier;
 use futures::{
-    future::{BoxFuture, join_all},
+    future::{BoxFuture, OptionFuture, join_all},
     stream::{BoxStream, unfold},
 };
 use parking_lot::Mutex;
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs::File,
     io,
     sync::{Arc, OnceLock},
     thread,
     time::Duration,
 };
-use tokio::time::{Instant, timeout};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 
 /// The whole file.
@@ -59,6 +60,10 @@ const ATTRIBUTES_ONLY: i64 = -1;
 /// Maximum wait of an open for reads. The kernel then drops the pages itself.
 const READS_WAIT: Duration = Duration::from_secs(1);
 
+/// Maximum wait for a page of a listing. A readdir into a mapping holds one during its page fault, and that may be
+/// waiting for the recall.
+const LISTING_WAIT: Duration = Duration::from_secs(1);
+
 /// Sends invalidations to the kernel. Clones share all state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Invalidator {
@@ -68,9 +73,10 @@ pub(crate) struct Invalidator {
 #[derive(Debug, Default)]
 struct Shared {
     kernel: OnceLock<Kernel>,
-    entries: Entries,
     handoff: OnceLock<Arc<Handoff>>,
-    names: Names,
+    /// The expiries of entries in progress.
+    jobs: Mutex<Vec<Arc<Job>>>,
+    appenders: Appenders,
     /// The inodes whose pages a thread is invalidating, and whether it must do so again. Each has its
     /// own thread, because a read can block it for hours.
     pages: Mutex<HashMap<InodeId, bool>>,
@@ -86,7 +92,7 @@ struct Shared {
 }
 
 impl Invalidator {
-    /// Attaches the notifier and starts the threads.
+    /// Attaches the notifier. Call this in the runtime.
     pub(crate) fn start(
         &self,
         notifier: Notifier,
@@ -97,40 +103,24 @@ impl Invalidator {
         let kernel = Kernel {
             notifier,
             device: device.try_clone()?,
+            runtime: Handle::current(),
         };
-        if self.shared.kernel.set(kernel).is_err() {
-            return Ok(());
-        }
-        self.shared.edit_names(|_| {});
+        self.shared.kernel.get_or_init(|| kernel);
         Ok(())
     }
 
-    /// Bounds the timeout of every entry in a reply.
-    pub(crate) fn entries(&self) -> &Entries {
-        &self.shared.entries
+    /// Stops the threads.
+    pub(crate) fn stop(&self) {
+        self.shared.stopped.cancel();
+    }
+
+    pub(crate) fn appenders(&self) -> &Appenders {
+        &self.shared.appenders
     }
 
     /// Records a request that `thread` waits for.
     pub(crate) fn note_request(&self, thread: u32, proof: Proof) {
         self.shared.looks.threads.note(thread, proof);
-    }
-
-    /// Records an entry or setattr reply to the current request. Unlike a getattr reply, the kernel
-    /// applies it even after a concurrent invalidation.
-    pub(crate) fn note_reply(&self, inodes: impl IntoIterator<Item = InodeId>) {
-        self.note_reply_to(self.shared.looks.threads.caller(), inodes);
-    }
-
-    /// Like [`Invalidator::note_reply`] for a listing, whose thread may sleep before it has applied it.
-    pub(crate) fn note_listed(&self, inodes: impl IntoIterator<Item = InodeId>) {
-        self.note_reply_to(Receiver::default(), inodes);
-    }
-
-    fn note_reply_to(&self, receiver: Receiver, inodes: impl IntoIterator<Item = InodeId>) {
-        let Shared { recent, looks, .. } = &*self.shared;
-        recent
-            .lock()
-            .note((&looks.threads, receiver), inodes, Instant::now());
     }
 
     /// Tracks a getattr or read request until the guard is dropped.
@@ -196,12 +186,6 @@ impl Invalidator {
         self.shared.notify_attributes(inode);
     }
 
-    /// Queues an entry invalidation, which takes effect once the directory is unlocked.
-    pub(crate) fn name(&self, parent: InodeId, name: &Name) {
-        // The caller does not wait for completion.
-        drop(self.shared.name_soon(parent, vec![name.clone()]));
-    }
-
     /// Invalidates a directory's cached listing after the kernel has applied the last reply.
     pub(crate) async fn list_soon(self, directory: InodeId) {
         tokio::time::sleep(APPLY_DELAY).await;
@@ -210,9 +194,7 @@ impl Invalidator {
 
     /// Invalidates a directory's cached listing.
     pub(crate) async fn listing(&self, directory: InodeId) {
-        self.shared
-            .invalidate_listings(vec![directory], NAME_WAIT)
-            .await;
+        self.shared.invalidate_listings(vec![directory]).await;
     }
 
     /// Queues an invalidation of the pages and attributes of `inode`.
@@ -256,18 +238,9 @@ impl CacheHolder for Invalidator {
             let asked = files.map(|recall| shared.looks.settle(recall.inode));
             join_all(asked).await;
             let inodes = recalls.iter().map(|recall| recall.inode);
-            let mut pending = shared.recent.lock().receivers(inodes, Instant::now());
-            pending.dedup();
-            pending.retain(|receiver| !shared.has_applied(*receiver));
+            let inodes = HashSet::from_iter(inodes.chain(places.iter().map(|place| place.0)));
+            shared.follow_replies(&recalls, &inodes).await;
             shared.forget(&recalls, &places).await;
-            if !pending.is_empty() {
-                let applied = shared.looks.threads.until(|| {
-                    pending.retain(|receiver| !shared.has_applied(*receiver));
-                    pending.is_empty()
-                });
-                let _ = timeout(APPLY_DELAY, applied).await;
-                shared.forget(&recalls, &places).await;
-            }
         })
     }
 
@@ -312,15 +285,16 @@ impl CacheHolder for Invalidator {
     ) -> BoxFuture<'static, ()> {
         let shared = self.shared.clone();
         Box::pin(async move {
+            let replies = shared.recent.lock().receivers(|_| true);
             tokio::time::sleep(APPLY_DELAY).await;
+            shared.until_applied(replies).await;
             inodes
                 .into_iter()
                 .for_each(|inode| shared.notify_attributes(inode));
             let listed = names.iter().map(|(parent, _)| *parent).collect();
-            shared.invalidate_listings(listed, NAMES_WAIT).await;
-            let queue = |(parent, names)| shared.name_soon(parent, names);
-            let queued = names.into_iter().map(queue).collect();
-            shared.await_names(queued, |_| NAMES_WAIT).await;
+            shared.invalidate_listings(listed).await;
+            (names.into_iter()).for_each(|(parent, names)| shared.expire(parent, names));
+            shared.until_expired(|_| true).await;
         })
     }
 
@@ -341,39 +315,50 @@ impl CacheHolder for Invalidator {
     }
 
     fn forget_name(&self, parent: InodeId, name: &Name) {
-        self.name(parent, name);
+        self.forget_names(parent, vec![name.clone()]);
     }
 
     fn forget_names(&self, parent: InodeId, names: Vec<Name>) {
-        drop(self.shared.name_soon(parent, names));
+        self.shared.expire(parent, names);
     }
 }
 
 impl Shared {
-    /// Whether the kernel has applied a reply. A reply wakes its thread, which neither sends a request
-    /// nor sleeps interruptibly before it has applied the reply.
-    fn has_applied(&self, receiver: Receiver) -> bool {
-        self.looks.threads.has(receiver, Proof::Applied)
-            || receiver.thread().and_then(dfs_host::procfs::state) == Some('S')
+    /// Waits until the kernel has applied the replies about `inodes`.
+    async fn follow_replies(&self, recalls: &[Recall], inodes: &HashSet<InodeId>) {
+        let (replies, unobserved) = {
+            let (recent, now) = (self.recent.lock(), Instant::now());
+            let until = |inode: &InodeId| recent.unobserved_until(*inode, now);
+            let replies = recent.receivers(|inode| inodes.contains(&inode));
+            (replies, inodes.iter().filter_map(until).max())
+        };
+        if replies.iter().any(|(one, _)| !self.has_applied(*one)) {
+            // A thread that polls the cache now sends a request, which is the quickest proof.
+            (recalls.iter()).for_each(|recall| self.notify_attributes(recall.inode));
+        }
+        self.until_applied(replies).await;
+        OptionFuture::from(unobserved.map(sleep_until)).await;
     }
 
-    /// Invalidates the recalled state and waits, except for entries in locally held directories.
+    /// Invalidates the recalled attributes, listings and entries.
     async fn forget(self: &Arc<Self>, recalls: &[Recall], places: &[(InodeId, Name)]) {
-        let mut queued = Vec::new();
-        let mut names = |parent, names| queued.push(self.name_soon(parent, names));
         for recall in recalls {
             self.notify_attributes(recall.inode);
             if recall.whole || !recall.names.is_empty() {
-                self.invalidate_listings(vec![recall.inode], NAME_WAIT)
-                    .await;
-            }
-            if !recall.names.is_empty() {
-                names(recall.inode, recall.names.clone());
+                self.expire(recall.inode, recall.names.clone());
+                self.invalidate_listings(vec![recall.inode]).await;
             }
         }
         // Force a lookup, because the kernel checks a setattr against its cached owner.
-        (places.iter()).for_each(|(parent, name)| names(*parent, vec![name.clone()]));
-        self.await_recalled(queued).await;
+        (places.iter()).for_each(|(parent, name)| self.expire(*parent, vec![name.clone()]));
+        // An earlier job may have taken over a recalled entry.
+        self.until_expired(|job| {
+            let is_in_job = |name| job.names.contains(name);
+            let mut there = recalls.iter().filter(|recall| recall.inode == job.parent);
+            there.any(|recall| recall.whole || recall.names.iter().any(is_in_job))
+                || (places.iter()).any(|(parent, name)| *parent == job.parent && is_in_job(name))
+        })
+        .await;
     }
 
     fn page_loop(&self, inode: InodeId) {
@@ -420,16 +405,15 @@ impl Shared {
         self.notify_inode(inode, ATTRIBUTES_ONLY, 0);
     }
 
-    /// Invalidates directory pages and attributes, in the background if blocked after `within`.
-    /// A readdir into an mmap buffer holds such a page during its page fault.
-    async fn invalidate_listings(self: &Arc<Self>, directories: Vec<InodeId>, within: Duration) {
+    /// Invalidates directory pages and attributes, in the background after [`LISTING_WAIT`].
+    async fn invalidate_listings(self: &Arc<Self>, directories: Vec<InodeId>) {
         let shared = self.clone();
         let notify = move || {
             directories
                 .iter()
                 .for_each(|one| shared.notify_listing(*one))
         };
-        let (mut call, until) = (Call::start(notify, || {}), Instant::now() + within);
+        let (mut call, until) = (Call::start(notify, || {}), Instant::now() + LISTING_WAIT);
         while !call.completes().await {
             if Instant::now() >= until {
                 return expiries::note(Wait::Listing);

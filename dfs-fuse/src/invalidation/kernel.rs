@@ -1,26 +1,23 @@
-//! Notifications to the kernel, and the timeouts of the entries that it may cache.
-//!
-//! A kernel without `FUSE_HAS_EXPIRE_ONLY` can only drop an entry. That detaches the mounts below
-//! the entry, and makes getcwd(2) fail there. Such a kernel gets no timeout for any entry. It looks
-//! up each name at each use, and so needs no entry invalidation.
+//! Notifications to the kernel.
 
 use crate::top;
 use dfs_proto::{id::InodeId, name::Name};
-use fuser::{InitFlags, Notifier};
+use fuser::Notifier;
 use std::{
     ffi::OsStr,
     fs::File,
     io::{self, Write},
     os::unix::ffi::OsStrExt,
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
 };
+use tokio::runtime::Handle;
 
 /// The notification channel to the kernel.
 #[derive(Debug)]
 pub(super) struct Kernel {
     pub(super) notifier: Notifier,
     pub(super) device: File,
+    /// Runs the notifications that request threads begin.
+    pub(super) runtime: Handle,
 }
 
 impl Kernel {
@@ -52,44 +49,5 @@ impl Kernel {
     pub(super) fn expire(&self, parent: InodeId, name: &Name) -> io::Result<()> {
         let name = OsStr::from_bytes(name.as_bytes());
         self.notifier.expire_entry(top::number(parent), name)
-    }
-}
-
-/// Whether the kernel may cache entries.
-#[derive(Debug, Default)]
-pub(crate) struct Entries {
-    expire: AtomicBool,
-}
-
-impl Entries {
-    /// Records the capabilities that the kernel offers.
-    pub(crate) fn negotiate(&self, offered: InitFlags) {
-        let expire = offered.contains(InitFlags::FUSE_HAS_EXPIRE_ONLY);
-        self.expire.store(expire, Ordering::Relaxed);
-        if !expire {
-            tracing::info!("this kernel cannot expire cached names, so path lookups are slower");
-        }
-    }
-
-    /// The timeout of an entry whose lease lasts for `left`.
-    pub(crate) fn timeout(&self, left: Duration) -> Duration {
-        match self.expire.load(Ordering::Relaxed) {
-            true => left,
-            false => Duration::ZERO,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_kernel_that_cannot_expire_entries_caches_none() {
-        let (entries, left) = (Entries::default(), Duration::from_secs(8));
-        entries.negotiate(InitFlags::all() - InitFlags::FUSE_HAS_EXPIRE_ONLY);
-        assert_eq!(entries.timeout(left), Duration::ZERO);
-        entries.negotiate(InitFlags::FUSE_HAS_EXPIRE_ONLY);
-        assert_eq!(entries.timeout(left), left);
     }
 }

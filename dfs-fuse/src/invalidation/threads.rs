@@ -19,6 +19,9 @@ const THREAD_BITS: u32 = 22;
 /// Poll interval for the conditions that no request signals.
 const PACE: Duration = Duration::from_millis(1);
 
+/// A thread whose count of ticks has risen by two has run for a whole tick, far longer than a reply needs.
+pub(super) const RUN_TICKS: u64 = 2;
+
 /// The progress that a request proves. Only one that its thread waits for proves any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Proof {
@@ -89,7 +92,8 @@ impl Threads {
         })
     }
 
-    /// The processor time of a receiver, in ticks of 10 ms, while it is runnable and may not have applied its reply.
+    /// The processor time of a receiver, while it is runnable and may not have applied its reply. A tick is 1 ms,
+    /// or 10 ms on kernels without `schedstat`.
     pub(super) fn pending_ticks(&self, receiver: Receiver) -> Option<u64> {
         let thread = (receiver.thread()).filter(|_| !self.has(receiver, Proof::Applied))?;
         procfs::state(thread).filter(|state| *state == 'R')?;
@@ -97,11 +101,21 @@ impl Threads {
         let times = read("schedstat").unwrap_or_default();
         // `stat` blocks during an execve(2) on some kernels, and others are built without `schedstat`.
         if let Some(Ok(nanoseconds @ 1..)) = times.split(' ').next().map(str::parse::<u64>) {
-            return Some(nanoseconds / 10_000_000);
+            return Some(nanoseconds / 1_000_000);
         }
         let stat = read("stat")?;
         let ticks = |number| procfs::stat_field(&stat, number)?.parse::<u64>().ok();
         Some(ticks(14)? + ticks(15)?)
+    }
+
+    /// Waits until a receiver has dealt with its reply, however long it waits for a processor.
+    pub(super) async fn until_has_run(&self, receiver: Receiver) {
+        let mut first = None;
+        let has_run = || {
+            let ticks = self.pending_ticks(receiver);
+            ticks.is_none_or(|ticks| ticks >= *first.get_or_insert(ticks) + RUN_TICKS)
+        };
+        self.until(has_run).await;
     }
 
     /// One receiver whose proof covers an `earlier` one too.

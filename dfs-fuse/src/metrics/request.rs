@@ -48,14 +48,3 @@ dfs_host::operations! {
         Unlock = "unlock",
     }
 }
-
-impl Verb {
-    /// Whether the kernel may hold the target's lock until the reply.
-    pub(crate) fn locks_inode(self) -> bool {
-        use Verb::*;
-        matches!(
-            self,
-            Setattr | Write | Fsync | Lseek | Fallocate | CopyFileRange | Setxattr | Removexattr
-        )
-    }
-}

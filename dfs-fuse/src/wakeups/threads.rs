@@ -8,9 +8,8 @@ use super::{
     spin::{self, Budget},
     streak::Streak,
 };
-use crate::metrics::{Request, Verb};
+use crate::metrics::Request;
 use dfs_host::{board::Board, clock::Clock};
-use dfs_proto::id::InodeId;
 use nix::unistd::{Pid, gettid};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::{
@@ -123,17 +122,6 @@ impl Handoff {
             caller,
             waits: self.pending.written(),
         }
-    }
-
-    /// Whether a request waits for the cluster while the kernel holds an inode's lock for it.
-    pub(crate) fn waits_with_lock(&self) -> bool {
-        self.pending.any(|request| request.verb.locks_inode())
-    }
-
-    /// Whether a lookup or a listing in this directory waits for the cluster.
-    pub(crate) fn waits_in(&self, directory: InodeId) -> bool {
-        let reads = |verb| matches!(verb, Verb::Lookup | Verb::Readdir | Verb::Readdirplus);
-        (self.pending).any(|request| request.inode == directory && reads(request.verb))
     }
 
     /// Ends a streak before work that gains from running beside its caller, such as read-ahead.

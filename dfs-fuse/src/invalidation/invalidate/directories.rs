@@ -4,6 +4,7 @@ use super::Invalidator;
 use crate::invalidation::places::{Place, Places};
 use dfs_proto::{id::InodeId, session::Recall};
 use parking_lot::MutexGuard;
+use tokio::time::Instant;
 
 impl Invalidator {
     pub(crate) fn places(&self) -> MutexGuard<'_, Places> {
@@ -27,6 +28,10 @@ impl Invalidator {
     }
 
     pub(super) fn note_recall(&self, recall: &Recall) {
+        if !recall.whole && !recall.names.is_empty() {
+            let entries = &mut self.shared.recent.lock().entries;
+            entries.note_shared(recall.inode, Instant::now());
+        }
         if self.places().recall(recall) {
             self.shared.moving.notify_one();
         }

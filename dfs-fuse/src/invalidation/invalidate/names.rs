@@ -1,190 +1,168 @@
-//! Expires the kernel's directory entries on separate threads, because that takes the directory's lock.
+//! Gives the kernel directory entries, and takes them back.
 //!
-//! A recall does not wait for a directory that a local change holds: that change may be waiting for the
-//! recalling one. It does wait for a lookup, whose reply needs no other mount's invalidation (L3).
+//! A thread asks the kernel to expire the entries, which takes their directory's lock. A recall waits until that
+//! is done, or until the entries have timed out. The second event needs no lock, so no recall depends on a change
+//! of this mount (L3).
 
-use super::{
-    Invalidator, Shared,
-    jobs::{Job, NAME_WAIT},
-};
+use super::{Invalidator, Shared};
 use crate::invalidation::{
-    call::Sender,
     expiries::{self, Wait},
-    queue::Queue,
+    replied::APPLY_DELAY,
+    threads::{Proof, Receiver},
 };
-use dfs_proto::{id::InodeId, name::Name};
-use std::{sync::Arc, thread, time::Duration};
-use tokio::time::{Instant, timeout};
+use dfs_host::procfs;
+use dfs_proto::{attr::FileKind, id::InodeId, name::Name};
+use fuser::InitFlags;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Replaces [`NAME_WAIT`] while this mount changes another directory or a file. A rename, link or removal
-/// that waits for that one's lock holds its own directory without a request. It cannot hold a directory
-/// in which a lookup or listing is pending, because those share the directory's lock.
-const CHANGING_WAIT: Duration = Duration::from_millis(50);
+/// A recall that has waited this long for a timeout makes the mount cache fewer names.
+const STALL: Duration = Duration::from_millis(100);
 
-/// Interval between checks whether a directory is held.
-const HELD_POLL: Duration = Duration::from_millis(5);
-
-/// Marks directories as locked by the kernel for an operation of this mount.
+/// The expiry of some entries of one directory.
 #[derive(Debug)]
-pub(crate) struct Holds {
-    shared: Arc<Shared>,
-    directories: Vec<InodeId>,
-}
-
-impl Drop for Holds {
-    fn drop(&mut self) {
-        let mut queue = self.shared.names.queue.lock();
-        self.directories.iter().for_each(|one| queue.release(*one));
-    }
+pub(super) struct Job {
+    pub(super) parent: InodeId,
+    pub(super) names: Vec<Name>,
+    /// The time by which the entries have timed out.
+    until: Instant,
+    done: CancellationToken,
 }
 
 impl Invalidator {
-    /// Marks these directories as locked by a local operation, until the guard is dropped.
-    pub(crate) fn holds(&self, directories: Vec<InodeId>) -> Holds {
-        self.shared
-            .edit_names(|queue| directories.iter().for_each(|one| queue.hold(*one)));
-        Holds {
-            shared: self.shared.clone(),
-            directories,
+    /// Records the capabilities that the kernel offers.
+    pub(crate) fn negotiate(&self, offered: InitFlags) {
+        let can_expire = offered.contains(InitFlags::FUSE_HAS_EXPIRE_ONLY);
+        self.shared.recent.lock().entries.can_expire = can_expire;
+        if !can_expire {
+            tracing::info!("this kernel cannot expire cached names, so path lookups are slower");
+        }
+    }
+
+    /// Begins the record of an entry or setattr reply to the current request. Unlike a getattr reply, the
+    /// kernel applies it even after a concurrent invalidation.
+    pub(crate) fn note_reply(&self, inodes: impl IntoIterator<Item = InodeId>) {
+        let (threads, now) = (&self.shared.looks.threads, Instant::now());
+        let (receiver, mut recent) = (threads.caller(), self.shared.recent.lock());
+        recent.begin(
+            receiver,
+            |other| threads.pending_ticks(other).is_some(),
+            now,
+        );
+        (inodes.into_iter()).for_each(|inode| recent.note_inode(receiver, inode, now));
+    }
+
+    /// Adds an inode to the reply to a listing. Its thread may sleep, or send a read for a page fault, before
+    /// it has applied the reply.
+    pub(crate) fn note_listed(&self, inode: InodeId) {
+        let (mut recent, now) = (self.shared.recent.lock(), Instant::now());
+        for receiver in [self.shared.looks.threads.caller(), Receiver::default()] {
+            recent.note_inode(receiver, inode, now);
+        }
+    }
+
+    /// Adds an entry to the current reply, and returns its timeout. The entry's lease lasts for `left`.
+    pub(crate) fn grant(
+        &self,
+        place: (InodeId, &Name),
+        kind: Option<FileKind>,
+        left: Duration,
+    ) -> Duration {
+        let (mut recent, now) = (self.shared.recent.lock(), Instant::now());
+        let timeout = recent.entries.timeout((place.0, kind), left, now);
+        recent.note_entry(self.shared.looks.threads.caller(), place, timeout, now);
+        timeout
+    }
+
+    /// Records a rename or an exchange. The kernel moves its entries with their timeouts.
+    pub(crate) fn note_moved(&self, places: [(InodeId, &Name); 2]) {
+        // This ends the record of the thread's last lookup, which may have granted one of the entries.
+        self.note_reply([]);
+        let (mut recent, now) = (self.shared.recent.lock(), Instant::now());
+        let deadlines = places.map(|(parent, name)| recent.entries.take(parent, name, now));
+        if let Some(until) = deadlines.into_iter().flatten().max() {
+            for (parent, name) in places {
+                recent.entries.put(parent, name, until, now);
+            }
         }
     }
 
     /// Whether all entry invalidations so far are complete.
     pub(crate) fn has_no_names(&self) -> bool {
-        self.shared.names.queue.lock().is_empty()
-    }
-
-    /// Stops the threads.
-    pub(crate) fn stop(&self) {
-        let _queue = self.shared.names.queue.lock();
-        self.shared.stopped.cancel();
-        self.shared.names.wake.notify_all();
+        self.shared.jobs.lock().is_empty()
     }
 }
 
 impl Shared {
-    /// Changes the queue, and starts the threads that it then needs.
-    pub(super) fn edit_names(self: &Arc<Self>, edit: impl FnOnce(&mut Queue<Arc<Job>>)) {
-        let mut queue = self.names.queue.lock();
-        edit(&mut queue);
-        self.hire(&mut queue);
+    /// Whether a receiver has applied its reply. A reply wakes its thread, which neither sends a request
+    /// nor sleeps interruptibly before it has applied the reply.
+    pub(super) fn has_applied(&self, receiver: Receiver) -> bool {
+        self.looks.threads.has(receiver, Proof::Applied)
+            || receiver.thread().and_then(procfs::state) == Some('S')
     }
 
-    fn hire(self: &Arc<Self>, queue: &mut Queue<Arc<Job>>) {
-        while self.is_running() && queue.hires() {
-            let shared = self.clone();
-            let thread = thread::Builder::new().name("forget-names".to_owned());
-            if let Err(error) = thread.spawn(move || shared.name_loop()) {
-                tracing::error!("no further thread invalidates names; they may be stale: {error}");
-                return queue.lose_thread();
-            }
+    /// Waits until the receivers have applied the replies that were sent at these times.
+    pub(super) async fn until_applied(&self, replies: Vec<(Receiver, Instant)>) {
+        let threads = &self.looks.threads;
+        for (receiver, sent) in replies {
+            // A thread in an uninterruptible sleep gives no proof, and may be waiting for the recall.
+            let proven = threads.until(|| self.has_applied(receiver));
+            let _ = timeout_at(sent + APPLY_DELAY, proven).await;
+            threads.until_has_run(receiver).await;
+            self.recent.lock().note_applied(receiver, Instant::now());
         }
     }
 
-    fn is_running(&self) -> bool {
-        self.kernel.get().is_some() && !self.stopped.is_cancelled()
-    }
-
-    /// Queues entry invalidations.
-    pub(super) fn name_soon(self: &Arc<Self>, parent: InodeId, names: Vec<Name>) -> Arc<Job> {
+    /// Begins to expire those of the entries that the kernel may have.
+    pub(super) fn expire(self: &Arc<Self>, parent: InodeId, mut names: Vec<Name>) {
+        let (mut recent, now, mut last) = (self.recent.lock(), Instant::now(), None);
+        names.retain(|name| {
+            let until = recent.entries.take(parent, name, now);
+            last = last.max(until);
+            until.is_some()
+        });
+        let Some(until) = last else {
+            return;
+        };
         let job = Arc::new(Job {
             parent,
             names,
-            sender: Sender::default(),
+            until,
             done: CancellationToken::new(),
         });
-        self.edit_names(|queue| queue.push(parent, job.clone()));
-        self.names.wake.notify_one();
-        job
+        // Under the first lock, so that a recall finds each entry either in its record or in a job.
+        self.jobs.lock().push(job.clone());
+        drop(recent);
+        if let Some(kernel) = self.kernel.get() {
+            let shared = self.clone();
+            kernel.runtime.spawn_blocking(move || shared.run(&job));
+        }
     }
 
-    /// Waits for the jobs of a recall, except in directories that are or become held.
-    pub(super) async fn await_recalled(&self, jobs: Vec<Arc<Job>>) {
-        let mut read_at = None;
-        let within = |directory| {
-            if self
-                .handoff
-                .get()
-                .is_some_and(|all| all.waits_in(directory))
-            {
-                read_at = Some(Instant::now());
+    fn run(&self, job: &Arc<Job>) {
+        let kernel = self.kernel.get().expect("has started the job");
+        for name in job.names.iter().take_while(|_| Instant::now() < job.until) {
+            // ENOENT: the kernel has evicted the name. ENODEV: the mount has ended.
+            if let Err(error) = kernel.expire(job.parent, name) {
+                tracing::trace!(parent = %job.parent, "entry invalidation failed: {error}");
             }
-            let is_unread = read_at.is_none_or(|at| at.elapsed() >= CHANGING_WAIT);
-            match is_unread && self.is_changing() {
-                true => CHANGING_WAIT,
-                false => NAME_WAIT,
-            }
-        };
-        self.await_names(jobs, within).await;
+        }
+        self.jobs.lock().retain(|other| !Arc::ptr_eq(other, job));
+        job.done.cancel();
     }
 
-    /// Like [`Shared::await_recalled`]. Only the time in which the kernel blocks the jobs counts towards `within`.
-    pub(super) async fn await_names(
-        &self,
-        jobs: Vec<Arc<Job>>,
-        mut within: impl FnMut(InodeId) -> Duration,
-    ) {
-        let (mut blocked, mut expired) = (Duration::ZERO, None);
+    /// Waits until the kernel no longer uses the entries of the selected jobs.
+    pub(super) async fn until_expired(&self, is_meant: impl Fn(&Job) -> bool) {
+        let jobs = Vec::from_iter(self.jobs.lock().iter().filter(|job| is_meant(job)).cloned());
+        let (since, mut has_timed_out) = (Instant::now(), false);
         for job in jobs {
-            let is_held = || self.names.queue.lock().is_held(job.parent);
-            while !is_held() && timeout(HELD_POLL, job.done.cancelled()).await.is_err() {
-                if job.sender.is_blocked().unwrap_or_else(|| self.is_stuck()) {
-                    blocked += HELD_POLL;
-                    expired =
-                        expired.or(Some(within(job.parent)).filter(|within| blocked >= *within));
-                    if expired.is_some() {
-                        break;
-                    }
-                }
-            }
+            let timed_out = job.done.run_until_cancelled(sleep_until(job.until));
+            has_timed_out |= timed_out.await.is_some();
         }
-        match expired {
-            Some(CHANGING_WAIT) => expiries::note(Wait::NamesBesideChange),
-            Some(_) => expiries::note(Wait::Names),
-            None => {}
-        }
-    }
-
-    /// Whether a local change holds a lock of the kernel, and may be waiting for another mount.
-    fn is_changing(&self) -> bool {
-        let holds_directory = self.names.queue.lock().holds_any();
-        holds_directory || self.handoff.get().is_some_and(|all| all.waits_with_lock())
-    }
-
-    /// Whether no job can begin, because the kernel blocks all that run.
-    fn is_stuck(&self) -> bool {
-        let running = Vec::from_iter(self.names.queue.lock().running().cloned());
-        let is_blocked = |job: &Arc<Job>| job.sender.is_blocked() == Some(true);
-        !self.is_running() || !running.is_empty() && running.iter().all(is_blocked)
-    }
-
-    fn name_loop(self: &Arc<Self>) {
-        let mut queue = self.names.queue.lock();
-        while let Some(kernel) = self.kernel.get().filter(|_| self.is_running()) {
-            let Some((parent, job)) = queue.take() else {
-                if queue.dismisses() {
-                    return;
-                }
-                self.names.wake.wait(&mut queue);
-                continue;
-            };
-            self.hire(&mut queue);
-            drop(queue);
-            job.sender.begin();
-            for name in &job.names {
-                // ENOENT: the kernel has not cached the name. ENOTSUP: it caches no name.
-                if let Err(error) = kernel.expire(parent, name) {
-                    tracing::trace!(%parent, "entry invalidation failed: {error}");
-                }
-            }
-            job.done.cancel();
-            queue = self.names.queue.lock();
-            queue.finish(|one| Arc::ptr_eq(one, &job));
-            // This thread may take an older job than the one that it has just unblocked.
-            if !queue.is_empty() {
-                self.names.wake.notify_one();
-            }
+        if has_timed_out && since.elapsed() >= STALL {
+            expiries::note(Wait::Names);
+            self.recent.lock().entries.note_all_shared(Instant::now());
         }
     }
 }
@@ -192,76 +170,61 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        metrics::{Request, Verb},
-        wakeups::Handoff,
-    };
-    use dfs_client::CacheHolder;
-    use dfs_host::{board::Board, clock::SystemClock};
+    use crate::invalidation::entries::TIMEOUT_MAX;
+    use dfs_client::{CacheHolder, Program};
+    use tokio::time::advance;
 
-    /// No thread serves the queue, as if the kernel had locked the directory.
-    #[tokio::test(start_paused = true)]
-    async fn a_recall_stops_waiting_for_a_directory_that_becomes_held() {
-        let (invalidator, directory) = (Invalidator::default(), InodeId(7));
-        let place = (directory, Name::new(b"name").expect("a name"));
-        let began = Instant::now();
-        invalidator.forget(Vec::new(), vec![place.clone()]).await;
-        assert!(began.elapsed() >= NAME_WAIT);
-        let (began, mut recall) = (Instant::now(), invalidator.forget(Vec::new(), vec![place]));
-        assert!(futures::poll!(&mut recall).is_pending());
-        let _held = invalidator.holds(vec![directory]);
-        recall.await;
-        assert!(began.elapsed() <= HELD_POLL * 2);
-    }
+    const DIRECTORY: InodeId = InodeId(7);
 
-    /// A rename may hold the directory while it waits for the lock of the written file.
-    #[tokio::test(start_paused = true)]
-    async fn a_recall_waits_briefly_once_a_write_waits_for_the_cluster() {
-        let (invalidator, clock) = (Invalidator::default(), Arc::new(SystemClock));
-        let pending = Board::new(clock.clone());
-        let handoff = Handoff::new(1, clock, pending.clone());
-        invalidator.shared.handoff.get_or_init(|| handoff);
-        let place = (InodeId(7), Name::new(b"name").expect("a name"));
-        let mut recall = invalidator.forget(Vec::new(), vec![place]);
-        let waits = |verb| {
-            pending.write(Request {
-                verb,
-                inode: InodeId(8),
-            })
-        };
-        let _lookup = waits(Verb::Lookup);
-        assert!(timeout(CHANGING_WAIT * 4, &mut recall).await.is_err());
-        let _write = waits(Verb::Write);
-        let inside = pending.write(Request {
-            verb: Verb::Lookup,
-            inode: InodeId(7),
-        });
-        assert!(timeout(CHANGING_WAIT * 4, &mut recall).await.is_err());
-        drop(inside);
-        assert!(
-            timeout(CHANGING_WAIT + HELD_POLL, &mut recall)
-                .await
-                .is_ok()
-        );
-    }
-
-    /// The thread of the test stands for one that an overloaded machine hardly runs.
-    #[tokio::test(start_paused = true)]
-    async fn a_recall_waits_for_a_slow_thread() {
+    /// Returns an invalidator without a kernel, so no job ends, as in a locked directory.
+    fn locked() -> (Invalidator, Name) {
         let invalidator = Invalidator::default();
-        let place = (InodeId(7), Name::new(b"name").expect("a name"));
-        let mut recall = invalidator.forget(Vec::new(), vec![place]);
-        assert!(futures::poll!(&mut recall).is_pending());
-        let (_, job) = invalidator
-            .shared
-            .names
-            .queue
-            .lock()
-            .take()
-            .expect("is queued");
-        job.sender.begin();
-        assert!(timeout(NAME_WAIT * 3, &mut recall).await.is_err());
-        job.done.cancel();
-        recall.await;
+        invalidator.negotiate(InitFlags::all());
+        (invalidator, Name::new(b"name").expect("a name"))
+    }
+
+    fn look_up(invalidator: &Invalidator, name: &Name) -> Duration {
+        invalidator.note_reply([DIRECTORY]);
+        invalidator.grant((DIRECTORY, name), None, Duration::MAX)
+    }
+
+    async fn recall_time(invalidator: &Invalidator, name: &Name) -> Duration {
+        let since = Instant::now();
+        let places = vec![(DIRECTORY, name.clone())];
+        invalidator.forget(Vec::new(), places).await;
+        since.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_recall_in_a_locked_directory_lasts_as_long_as_the_entry_and_only_once() {
+        let (invalidator, name) = locked();
+        assert_eq!(recall_time(&invalidator, &name).await, Duration::ZERO);
+        assert_eq!(look_up(&invalidator, &name), TIMEOUT_MAX);
+        advance(TIMEOUT_MAX / 2).await;
+        let waited = recall_time(&invalidator, &name).await;
+        assert!((TIMEOUT_MAX / 2..TIMEOUT_MAX).contains(&waited));
+        assert_eq!(look_up(&invalidator, &name), Duration::ZERO);
+        assert!(recall_time(&invalidator, &name).await < STALL);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_recall_waits_for_an_entry_that_a_rename_has_moved_and_for_an_earlier_job() {
+        let (invalidator, name) = locked();
+        let target = Name::new(b"target").expect("a name");
+        look_up(&invalidator, &name);
+        invalidator.note_moved([(DIRECTORY, &name), (DIRECTORY, &target)]);
+        invalidator.forget_name(DIRECTORY, &target);
+        assert!(recall_time(&invalidator, &target).await >= TIMEOUT_MAX);
+    }
+
+    /// The test's own thread gets the reply. It is runnable, and its clock runs far ahead of its processor time.
+    #[tokio::test(start_paused = true)]
+    async fn a_recall_waits_for_a_thread_that_has_not_run_since_its_reply() {
+        let (invalidator, name) = locked();
+        let id = nix::unistd::gettid().as_raw().unsigned_abs();
+        Program::enter(Some(Program { id, uid: 0, gid: 0 }));
+        look_up(&invalidator, &name);
+        advance(TIMEOUT_MAX * 60).await;
+        assert!(recall_time(&invalidator, &name).await >= TIMEOUT_MAX);
     }
 }

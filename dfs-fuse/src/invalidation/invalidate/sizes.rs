@@ -4,7 +4,7 @@
 //! that asked would then end at the old size. A store of the last byte raises the size in any case.
 //! Unlike a reply it drops no page, so all cached ones must be valid.
 
-use super::{Call, Invalidator, READS_WAIT};
+use super::{Call, Invalidator, READS_WAIT, TrackedRequest};
 use crate::invalidation::expiries::{self, Wait};
 use dfs_proto::{attr::Attr, id::InodeId};
 use std::time::Duration;
@@ -89,12 +89,17 @@ impl Invalidator {
         looks.pass_tails(inode, size).await;
     }
 
-    /// Raises the kernel's size of a file to the `newest` one, if there is any.
-    pub(crate) async fn raise_size(&self, inode: InodeId, newest: impl Fn() -> Option<u64>) {
+    /// Raises the kernel's size of a file to the `newest` one, if there is any, before the reply to `request`.
+    pub(crate) async fn raise_size(
+        &self,
+        (inode, request): (InodeId, &TrackedRequest),
+        newest: impl Fn() -> Option<u64>,
+    ) {
         // A page that was read without a lease may be older than that size.
         let until = Instant::now() + READS_WAIT;
         while self.is_dropping(inode) {
-            if Instant::now() >= until {
+            // The kernel takes the size from the reply instead, unless it will discard that.
+            if Instant::now() >= until && !request.is_overtaken() {
                 return expiries::note(Wait::Reads);
             }
             sleep(Duration::from_millis(1)).await;

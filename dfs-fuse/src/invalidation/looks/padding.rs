@@ -13,9 +13,6 @@ use super::{
 use dfs_proto::{extent::FileRange, id::InodeId};
 use tokio::time::Instant;
 
-/// A thread whose count of ticks has risen by two has run for a whole tick, far beyond its check of the size.
-const CHECK_TICKS: u64 = 2;
-
 impl TrackedRequest {
     /// Begins another attempt to fetch the bytes of this read.
     pub(crate) fn restart(&self) {
@@ -70,12 +67,7 @@ impl RequestTracker {
     /// Forgets the replies that end below `size`, once their readers have checked the old size.
     pub(crate) async fn pass_tails(&self, inode: InodeId, size: u64) {
         for tail in self.tails_below(inode, size) {
-            let mut first = None;
-            let has_checked = || {
-                let ticks = self.threads.pending_ticks(tail.reader);
-                ticks.is_none_or(|ticks| ticks >= *first.get_or_insert(ticks) + CHECK_TICKS)
-            };
-            self.threads.until(has_checked).await;
+            self.threads.until_has_run(tail.reader).await;
             self.with_tails(inode, |tails| {
                 tails.sent.retain(|other| other.read != tail.read)
             });
@@ -86,7 +78,7 @@ impl RequestTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invalidation::Asks;
+    use crate::invalidation::{Asks, threads::RUN_TICKS};
 
     #[tokio::test]
     async fn no_size_passes_padding_in_either_order() {
@@ -121,7 +113,7 @@ mod tests {
         let ticks = || looks.threads.pending_ticks(read.receiver).expect("runs");
         let before = ticks();
         looks.pass_tails(inode, 30).await;
-        assert!(ticks() >= before + CHECK_TICKS);
+        assert!(ticks() >= before + RUN_TICKS);
         assert_eq!(looks.safe_size(inode, 30), 30);
     }
 }

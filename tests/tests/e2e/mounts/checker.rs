@@ -40,6 +40,11 @@ mod as_root {
     }
 
     #[test]
+    fn a_change_is_seen_at_once_on_a_mount_that_has_locked_its_directory() {
+        check("names", 6);
+    }
+
+    #[test]
     fn stalled_files_block_no_other_file_and_no_kill() {
         check("stall", 3);
     }
