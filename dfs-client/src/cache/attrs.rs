@@ -46,6 +46,8 @@ struct Known {
     /// See [`Source::stamp`].
     stamp: Option<u64>,
     at: Duration,
+    /// The time of the last reply, with or without a lease.
+    learned: Duration,
     /// The birth time in the master's last reply. A predicted one may be wrong.
     born: Option<Timestamp>,
     /// The data version for which the kernel's pages are valid.
@@ -239,8 +241,8 @@ impl Attrs {
         }
     }
 
-    /// Drops the names that have long expired, here and so in the cache holder. Those of directories
-    /// and of held files stay, because late changes need their paths.
+    /// Drops the names and attributes that have long expired, so that files that come and go fill no memory.
+    /// Those of directories and of held files stay, because late changes need their paths.
     pub(crate) fn drop_expired(&self, now: Duration, is_held: impl Fn(InodeId) -> bool) {
         let is_old = |named: &Named| named.deferred == 0 && now > named.at + 2 * LEASE_USED_FOR;
         let mut old = {
@@ -257,6 +259,24 @@ impl Attrs {
             let mut names = self.names.lock();
             if names.peek(&place).is_some_and(is_old) {
                 names.remove(&place);
+            }
+        }
+        // The attributes outlast the names, whose removal needs their kind.
+        let is_old = |known: &Known| {
+            known.deferred == 0
+                && known.attr.kind != FileKind::Directory
+                && now > known.learned + 3 * LEASE_USED_FOR
+        };
+        let old = {
+            let inodes = self.inodes.lock();
+            Vec::from_iter(inodes.iter().filter(|one| is_old(one.1)).map(|one| *one.0))
+        };
+        for inode in old.into_iter().filter(|inode| !is_held(*inode)) {
+            let mut inodes = self.inodes.lock();
+            if inodes.peek(&inode).is_some_and(is_old)
+                && let Some(known) = inodes.pop(&inode).filter(|known| known.attr.links > 0)
+            {
+                self.fingerprints.lock().add(&known);
             }
         }
     }
@@ -330,7 +350,7 @@ impl Attrs {
             known.born = Some(attr.btime);
         }
         known.index = known.index.max(source.index);
-        known.deferred = source.deferred;
+        (known.deferred, known.learned) = (source.deferred, now);
         known.stamp = stamp.filter(|_| !unsure);
         if known.stamp.is_some() {
             known.at = now;
@@ -363,6 +383,7 @@ impl Attrs {
             deferred: source.deferred,
             stamp,
             at: now,
+            learned: now,
             born: (source.deferred == 0).then_some(attr.btime),
             pages: self.fingerprints.lock().take(attr),
             parent: None,

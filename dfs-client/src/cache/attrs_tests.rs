@@ -159,7 +159,7 @@ fn a_prediction_outranks_replies_until_its_batch_is_applied() {
 }
 
 #[test]
-fn old_names_are_dropped_unless_a_late_change_may_need_them() {
+fn old_names_and_attributes_are_dropped_unless_a_late_change_may_need_them() {
     let (lease, attrs) = leased();
     let name = |inode: u64| Name::new(inode.to_string().as_bytes()).unwrap();
     for (id, kind, at) in [
@@ -186,6 +186,10 @@ fn old_names_are_dropped_unless_a_late_change_may_need_them() {
     attrs.add_names(&mut recalls);
     recalls[0].names.sort();
     assert_eq!(recalls[0].names, [2, 3, 4].map(name));
+    attrs.drop_expired(SECOND * 900, |inode| inode == InodeId(102));
+    let mut left = attrs.inodes();
+    left.sort();
+    assert_eq!(left, [102, 103, 104].map(InodeId));
 }
 
 #[test]
