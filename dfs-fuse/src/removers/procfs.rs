@@ -1,7 +1,4 @@
 //! Identifies processes through /proc.
-//!
-//! Reading `stat` waits while the process executes a program, which may in turn wait for this mount
-//! to close a file. The mount therefore reads it only for the caller, and for a find or xargs.
 
 use super::shells::{ANCESTORS_MAX, Line, line_of};
 use dfs_host::{

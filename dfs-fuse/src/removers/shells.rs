@@ -1,7 +1,4 @@
 //! Finds the shell whose line of input has started a process, and its position in that input.
-//!
-//! Reading `io` waits like `stat` while the process executes a program. The mount reads it only for a
-//! shell without a script, which holds no file that the execution would close.
 
 use dfs_host::procfs::{read, stat_field, status_field};
 

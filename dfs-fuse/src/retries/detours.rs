@@ -5,6 +5,7 @@
 
 use crate::retries::thread;
 use dfs_client::{Dfs, Naming};
+use dfs_host::procfs;
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{fs, io::ErrorKind, num::NonZeroUsize};
@@ -28,8 +29,9 @@ impl Detours {
     pub(crate) async fn begin(&self, dfs: &Dfs, names: &Naming) {
         dfs.until_naming_stalls(names).await;
         // A thread of the kernel does not repeat its call, and unseen callers share one id.
-        let program = fs::read_link(format!("/proc/{}/exe", thread()));
-        if program.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        let program = format!("/proc/{}/exe", thread()).into();
+        let error = procfs::aside(program, |link| fs::read_link(link).err()).flatten();
+        if error.is_some_and(|error| error.kind() == ErrorKind::NotFound) {
             return std::future::pending().await;
         }
         self.0.lock().put(thread(), (names.clone(), false));

@@ -26,7 +26,8 @@ impl Follower {
 
     /// Moves the thread to the processor on which thread `caller` last ran, if the mount may use it.
     pub(super) fn follow(&mut self, caller: u32) {
-        let stat = procfs::read(caller, "stat").unwrap_or_default();
+        let stat = procfs::read_blocking(format!("/proc/{caller}/stat").as_ref());
+        let stat = stat.unwrap_or_default();
         let processor = procfs::stat_field(&stat, 39).and_then(|field| field.parse().ok());
         if processor != self.pinned {
             self.pin(processor);

@@ -1,8 +1,32 @@
 //! Reads processes, mounts and the machine's name from /proc.
 
+mod aside;
 pub mod mounts;
 
-use std::{fmt::Display, fs, sync::LazyLock};
+pub use aside::aside;
+
+use std::{
+    fmt::Display,
+    fs,
+    path::{Path, PathBuf},
+    sync::LazyLock,
+};
+
+/// The files of a process whose readers take its `exec_update_lock` or `mmap_lock` (fs/proc in Linux).
+const LOCKED: [&str; 12] = [
+    "auxv",
+    "cmdline",
+    "environ",
+    "io",
+    "maps",
+    "numa_maps",
+    "personality",
+    "smaps",
+    "stack",
+    "stat",
+    "syscall",
+    "wchan",
+];
 
 /// Returns the machine's name.
 pub fn host_name() -> Option<String> {
@@ -10,9 +34,19 @@ pub fn host_name() -> Option<String> {
 }
 
 /// Reads a file of a folder in /proc, such as a process id. A program's name may be any bytes.
+///
+/// It never waits for the process. A file that the process has locked counts as unreadable.
 pub fn read(folder: impl Display, file: &str) -> Option<String> {
-    let bytes = fs::read(format!("/proc/{folder}/{file}")).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    let path = PathBuf::from(format!("/proc/{folder}/{file}"));
+    match LOCKED.iter().any(|name| path.ends_with(name)) {
+        true => aside(path, read_blocking)?,
+        false => read_blocking(&path),
+    }
+}
+
+/// Like [`read`], for a thread that may wait for the process because no reply of a mount needs it.
+pub fn read_blocking(path: &Path) -> Option<String> {
+    Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned())
 }
 
 /// Whether /proc belongs to another pid namespace, so that its numbers mean other processes.
@@ -39,7 +73,7 @@ pub fn can_end_unannounced() -> bool {
 
 /// Returns the state letter of a process or thread.
 ///
-/// It avoids `stat`, which some kernels block during an execve(2) that may itself wait for the reader.
+/// Unlike `stat`, `status` is readable during an execve(2).
 pub fn state(folder: impl Display) -> Option<char> {
     status_field(&read(folder, "status")?, "State")
         .chars()
@@ -67,6 +101,25 @@ mod tests {
     fn the_proc_of_an_outer_namespace_is_foreign() {
         assert!(is_seen_from_above("Pid:\t812\nNSpid:\t812\t812\n"));
         assert!(!is_seen_from_above("Pid:\t812\nNSpid:\t812\n"));
+    }
+
+    /// A pipe without a writer stands for the file of a process that is in execve(2).
+    #[test]
+    fn a_locked_file_is_unreadable_until_its_process_continues() {
+        let folder = tempfile::tempdir().unwrap();
+        let process = format!("self/root{}", folder.path().display());
+        for file in ["stat", "wchan", "stack", "cmdline"] {
+            let path = folder.path().join(file);
+            nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
+            assert_eq!([read(&process, file), read(&process, file)], [None, None]);
+            let writer = fs::File::create(&path).unwrap();
+            fs::remove_file(&path).unwrap();
+            fs::write(&path, "text").unwrap();
+            drop(writer);
+            while read(&process, file).is_none() {
+                std::thread::yield_now();
+            }
+        }
     }
 
     #[test]
