@@ -146,6 +146,27 @@ impl Topic for Renaming {
     const LETTER: u8 = b'r';
 }
 
+/// A thread whose changes were set aside, and its later change that must fail.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Guard {
+    pub(crate) program: u32,
+    pub(crate) subject: InodeId,
+    pub(crate) stops: Stops,
+}
+
+/// The change that a [`Guard`] stops.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Stops {
+    Any,
+    Rename,
+    /// A removal or rename of this name.
+    Name(InodeId, Name),
+}
+
+impl Topic for Guard {
+    const LETTER: u8 = b'u';
+}
+
 /// An uncommitted write.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Written<'a> {

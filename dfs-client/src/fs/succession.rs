@@ -11,7 +11,8 @@ use crate::{
     link::Session,
     outbox::Entry,
     record::{
-        Author, Fact, FileId, Fingerprint, PageOrigins, Record, Renaming, SessionRecord, Written,
+        Author, Fact, FileId, Fingerprint, Guard, PageOrigins, Record, Renaming, SessionRecord,
+        Written,
     },
     settings::Settings,
     tasks::{self, StaleCache},
@@ -62,6 +63,7 @@ pub(super) struct Inheritance {
     places: Places,
     folders: Vec<InodeId>,
     renames: Vec<Renaming>,
+    guards: Vec<Guard>,
     bases: BTreeMap<InodeId, Base>,
     origins: BTreeMap<InodeId, PageOrigins>,
     written: BTreeMap<InodeId, Vec<Written<'static>>>,
@@ -126,6 +128,7 @@ impl Inheritance {
             origins: origins.map(|one| (one.stamp.inode, one)).collect(),
             folders: Vec::new(),
             renames: journal.read()?,
+            guards: journal.read()?,
             files,
             losses,
             written,
@@ -222,7 +225,7 @@ impl Inheritance {
     fn pass_losses(&self, core: &Core) -> Vec<InodeId> {
         let (lost, files) = (&core.master.lost, self.unsent());
         lost.record_set_aside(&[], &self.folders);
-        lost.inherit_renames(&self.renames);
+        lost.inherit_guards(&self.renames, &self.guards);
         let unsent = files.iter().map(|inode| (Some(*inode), None, true));
         for (inode, unless, refuses_name) in self.losses.iter().copied().chain(unsent) {
             lost.inherit(inode, (unless, refuses_name), core.now());

@@ -7,7 +7,7 @@ use super::entry::Entry;
 use crate::program::Program;
 use crate::{
     error::Error,
-    record::{Fingerprint, Record, Renaming},
+    record::{Fingerprint, Guard, Record, Renaming, Stops},
 };
 use dfs_host::journal::{Journal, Recorded};
 use dfs_proto::{
@@ -15,6 +15,7 @@ use dfs_proto::{
     id::{COUNTER_BITS, InodeId, SessionId},
 };
 use dfs_proto::{change::Change, name::Name};
+use nix::{errno::Errno, sys::signal::kill, unistd::Pid};
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, VecDeque},
@@ -23,6 +24,9 @@ use std::{
 
 /// Maximum inodes with a loss of their own. Beyond it, one loss concerns all inodes.
 const INODES_MAX: usize = 262_144;
+
+/// Maximum guarded names in the journal.
+const RECORDED_NAMES_MAX: usize = 16_384;
 
 /// Handles that are opened this soon after the end of a session also report its losses. Several
 /// programs resume at that moment, and each may be about to open and sync the same directory.
@@ -91,19 +95,36 @@ struct State {
     /// The cause of the last loss of bytes since [`Losses::report_dropped`].
     dropped: Option<Error>,
     /// The programs whose changes were set aside, until their next change of a name.
-    programs: Vec<(u32, InodeId)>,
+    programs: Vec<(u32, InodeId, Recorded)>,
     /// Those that have got their error only from a removal.
-    cleaners: Vec<(u32, InodeId)>,
+    cleaners: Vec<(u32, InodeId, Recorded)>,
     /// The names that those changes made, until the program makes or removes them again.
-    names: HashMap<(u32, InodeId, Name), InodeId>,
+    names: HashMap<(u32, InodeId, Name), (InodeId, Recorded)>,
     /// The folders that have those changes.
     folders: Vec<(InodeId, Recorded)>,
     /// The renames that a crash has failed, until their program uses the source again.
-    renames: Vec<Renaming>,
+    renames: Vec<(Renaming, Recorded)>,
     journal: Journal,
 }
 
 impl State {
+    /// Stops a later change of a program, also after a crash or a reload.
+    fn guard(&mut self, guard: Guard) {
+        let (id, subject) = (guard.program, guard.subject);
+        let record = match guard.stops {
+            Stops::Any if self.programs.last().is_some_and(|last| last.0 == id) => return,
+            Stops::Name(..) if self.names.len() >= RECORDED_NAMES_MAX => Recorded::default(),
+            _ => self.journal.write(&guard),
+        };
+        match guard.stops {
+            Stops::Any => self.programs.push((id, subject, record)),
+            Stops::Rename => self.cleaners.push((id, subject, record)),
+            Stops::Name(parent, name) => {
+                self.names.insert((id, parent, name), (subject, record));
+            }
+        }
+    }
+
     fn record(
         &mut self,
         inode: InodeId,
@@ -192,8 +213,17 @@ impl Losses {
         self.0.lock().insert(inode, error, now, terms);
     }
 
-    pub(crate) fn inherit_renames(&self, renames: &[Renaming]) {
-        self.0.lock().renames.extend_from_slice(renames);
+    /// Continues the guards of an earlier process, except those of ended threads.
+    pub(crate) fn inherit_guards(&self, renames: &[Renaming], guards: &[Guard]) {
+        let runs = |id: u32| kill(Pid::from_raw(id.cast_signed()), None) != Err(Errno::ESRCH);
+        let state = &mut *self.0.lock();
+        for rename in renames.iter().filter(|one| runs(one.program)) {
+            let record = state.journal.write(rename);
+            state.renames.push((rename.clone(), record));
+        }
+        for guard in guards.iter().filter(|one| runs(one.program)) {
+            state.guard(guard.clone());
+        }
     }
 
     /// Takes the calling program's failed rename of this name.
@@ -201,8 +231,11 @@ impl Losses {
         let source = (Program::current()?.id, parent, name);
         let renames = &mut self.0.lock().renames;
         renames
-            .extract_if(.., |one| (one.program, one.parent, &one.name) == source)
+            .extract_if(.., |(one, _)| {
+                (one.program, one.parent, &one.name) == source
+            })
             .next()
+            .map(|(rename, _)| rename)
     }
 
     /// Notes a change at log position `index` that left these attributes.
@@ -302,15 +335,15 @@ impl Losses {
             .iter()
             .filter_map(|entry| Some((entry.program?, entry)))
         {
-            let subject = entry.step.subject;
-            state.programs.push((id, subject));
-            state.names.extend(
-                entry
-                    .name()
-                    .map(|(parent, name)| ((id, parent, name.clone()), subject)),
-            );
+            let name = entry.name().map(|(at, name)| Stops::Name(at, name.clone()));
+            for stops in [Stops::Any].into_iter().chain(name) {
+                state.guard(Guard {
+                    program: id,
+                    subject: entry.step.subject,
+                    stops,
+                });
+            }
         }
-        state.programs.dedup_by_key(|(id, _)| *id);
         for &folder in folders {
             let record = state.journal.write(&Record::SetAside(folder));
             state.folders.push((folder, record));
@@ -335,32 +368,36 @@ impl Losses {
         let Some(Program { id, .. }) = Program::current() else {
             return Ok(());
         };
-        let State {
-            programs,
-            cleaners,
-            names,
-            ..
-        } = &mut *self.0.lock();
-        let first = programs
-            .extract_if(.., |(one, _)| *one == id)
-            .last()
-            .map(|(_, inode)| inode);
+        let state = &mut *self.0.lock();
+        let take = |all: &mut Vec<(u32, InodeId, Recorded)>| {
+            let last = all.extract_if(.., |one| one.0 == id).last();
+            last.map(|one| one.1)
+        };
+        let first = take(&mut state.programs);
         let first = match change {
             Change::Unlink { .. } | Change::Rmdir { .. } | Change::Remove { .. } => {
-                first.inspect(|inode| cleaners.push((id, *inode)))
+                first.inspect(|&subject| {
+                    state.guard(Guard {
+                        program: id,
+                        subject,
+                        stops: Stops::Rename,
+                    });
+                })
             }
-            Change::Rename { .. } => {
-                let ignored = cleaners.extract_if(.., |(one, _)| *one == id).last();
-                first.or(ignored.map(|(_, inode)| inode))
-            }
+            Change::Rename { .. } => first.or(take(&mut state.cleaners)),
             _ => first,
         };
+        let names = &mut state.names;
         let named = match change {
             _ if names.is_empty() => None,
-            Change::Rename { parent, name, .. } => names.get(&(id, *parent, name.clone())).copied(),
+            Change::Rename { parent, name, .. } => {
+                names.get(&(id, *parent, name.clone())).map(|one| one.0)
+            }
             Change::Unlink { parent, name }
             | Change::Rmdir { parent, name }
-            | Change::Remove { parent, name, .. } => names.remove(&(id, *parent, name.clone())),
+            | Change::Remove { parent, name, .. } => {
+                names.remove(&(id, *parent, name.clone())).map(|one| one.0)
+            }
             Change::Make { parent, name, .. } | Change::Link { parent, name, .. } => {
                 names.remove(&(id, *parent, name.clone()));
                 None
@@ -382,6 +419,13 @@ impl Losses {
     /// Fails once after any file has or may have lost bytes.
     pub(crate) fn report_dropped(&self) -> Result<(), Error> {
         self.0.lock().dropped.take().map_or(Ok(()), Err)
+    }
+
+    /// The error that [`Losses::report_any`] or [`Losses::report_dropped`] has yet to return.
+    pub(crate) fn unreported(&self) -> Result<(), Error> {
+        let state = self.0.lock();
+        let any = state.is_any.then_some(Error::SessionLost);
+        any.or_else(|| state.dropped.clone()).map_or(Ok(()), Err)
     }
 
     /// Drops the loss of a file whose content is replaced as a whole.
@@ -450,6 +494,34 @@ mod tests {
     use super::*;
 
     const AT: fn(u64) -> Duration = Duration::from_secs;
+
+    #[test]
+    fn the_guards_of_a_running_program_outlast_many_processes() {
+        let (id, parent, subject) = (std::process::id(), InodeId(7), InodeId(8));
+        let name = Name::new(b"index.lock").unwrap();
+        let mut guards = [id, 1 << 30]
+            .map(|program| Guard {
+                program,
+                subject,
+                stops: Stops::Name(parent, name.clone()),
+            })
+            .to_vec();
+        let mut losses = Losses::default();
+        for _ in 0..3 {
+            let journal = Journal::create().unwrap();
+            losses = Losses::new(journal.clone());
+            losses.inherit_guards(&[], &guards);
+            guards = journal.read().unwrap();
+            assert_eq!(guards.len(), 1);
+        }
+        Program::enter(Some(Program { id, uid: 0, gid: 0 }));
+        let unlink = Change::Unlink { parent, name };
+        assert_eq!(
+            losses.check_program(&unlink),
+            Err(Error::HandleLost(subject))
+        );
+        assert!(losses.0.lock().journal.read::<Guard>().unwrap().is_empty());
+    }
 
     #[test]
     fn each_handle_of_the_inode_reports_a_loss_once() {

@@ -1,6 +1,6 @@
 //! Tests that a program's clean-up after a crash of its mount spares another mount's lock file.
 
-use super::{await_requests, crash, kill};
+use super::{await_requests, crash, kill, reload};
 use dfs_tests::{cluster::Cluster, kernel, logs, shell, wait};
 use std::{fs, io, sync::mpsc, thread, time::Duration};
 
@@ -14,7 +14,7 @@ fn two_mounts() -> Cluster {
     cluster
 }
 
-/// Crashes the first mount in a rename of the directory `lock`, which the program then removes.
+/// Crashes the first mount in a rename of the directory `lock`, which the program removes after a second crash.
 /// The second mount runs one script before, and one while the answer is unread. Returns whether `lock` is left.
 fn is_lock_left(before: &str, meanwhile: &str) -> bool {
     let mut cluster = two_mounts();
@@ -23,8 +23,10 @@ fn is_lock_left(before: &str, meanwhile: &str) -> bool {
         "cd {there:?}; {before}; cd {here:?}; ls -l . lock done"
     ));
     cluster.master.freeze();
+    let (resume, resumed) = mpsc::sync_channel(1);
     let program = thread::spawn(move || {
         assert!(is_eio(fs::rename(here.join("lock"), here.join("done"))));
+        resumed.recv().expect("succeeds");
         fs::remove_dir(here.join("lock"))
     });
     await_requests(&cluster, 1);
@@ -32,6 +34,8 @@ fn is_lock_left(before: &str, meanwhile: &str) -> bool {
     cluster.master.thaw();
     shell::ok(&format!("cd {there:?}; {meanwhile}"));
     crash(&mut cluster);
+    crash(&mut cluster);
+    resume.send(()).expect("succeeds");
     let is_refused = is_eio(program.join().expect("succeeds"));
     assert_eq!(there.join("lock").exists(), is_refused);
     cluster.end();
@@ -56,7 +60,10 @@ fn the_clean_up_of_a_rename_that_did_not_apply_removes_its_own_lock() {
 fn defers_lock(cluster: &Cluster, folder: &str) -> bool {
     let (folder, master) = (cluster.path().join(folder), cluster.master.pid());
     fs::create_dir(&folder).expect("succeeds");
-    fs::write(folder.join("first"), "").expect("succeeds");
+    // Only a burst of creations is deferred.
+    for number in 0..10 {
+        fs::write(folder.join(number.to_string()), "").expect("succeeds");
+    }
     fs::File::open(&folder)
         .and_then(|folder| folder.sync_all())
         .expect("succeeds");
@@ -92,6 +99,9 @@ fn the_clean_up_of_a_lock_that_a_successor_has_set_aside_spares_the_real_one() {
     wait::until(wait::PATIENCE, "the conflict", || {
         here.with_file_name("dfs-conflicts").exists()
     });
+    // The guard outlasts a further crash and a reload.
+    crash(&mut cluster);
+    assert!(reload(cluster.path()).status.success());
     assert!(is_eio(fs::remove_dir(here.join("lock"))));
     assert!(there.join("lock").exists());
     cluster.end();
