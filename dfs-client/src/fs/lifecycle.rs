@@ -5,6 +5,7 @@ use crate::tasks::{late, resume};
 use crate::{
     cache_holder::{CacheHolder, NoCache},
     error::Error,
+    outbox::Losses,
     settings::Settings,
 };
 use dfs_host::disk::Disk;
@@ -115,6 +116,16 @@ impl Dfs {
     /// Makes all acknowledged changes durable. Fails once after any loss, and for as long as changes of this
     /// client are set aside.
     pub async fn sync_all(&self) -> Result<(), Error> {
+        self.sync_and_report(|lost| lost.report_any().and(lost.report_dropped()))
+            .await
+    }
+
+    /// Like [`Dfs::sync_all`], for a caller that may ignore the error. A loss therefore stays unreported.
+    pub async fn sync_all_unheeded(&self) -> Result<(), Error> {
+        self.sync_and_report(Losses::unreported).await
+    }
+
+    async fn sync_and_report(&self, report: fn(&Losses) -> Result<(), Error>) -> Result<(), Error> {
         let (core, master) = (&self.core, &self.core.master);
         let files = Vec::from_iter(self.table.all().into_iter().filter(|file| file.is_unsent()));
         join_all(files.iter().map(|file| file.flush()))
@@ -124,7 +135,9 @@ impl Dfs {
         master.drain_current().await?;
         master.await_backlog().await?;
         core.blocks.sync_all(&*master.session().await?).await?;
-        self.sync_names().await.and(master.lost.report_dropped())?;
+        master.sync_names(&[]).await?;
+        master.await_backlog().await?;
+        report(&master.lost)?;
         for folder in master.lost.folders() {
             match self.getattr(folder).await {
                 Ok(attr) if attr.size > 0 => return Err(Error::HandleLost(folder)),

@@ -5,7 +5,7 @@ use super::{
     requester::Requester,
     shared::{Adapter, HeldFile, asked, done},
     squash::{FMODE_EXEC, Need},
-    winner,
+    syncs, winner,
 };
 use crate::{
     attr, caller,
@@ -21,6 +21,7 @@ use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyCreate, ReplyData,
     ReplyEmpty, ReplyLseek, ReplyOpen, ReplyWrite, Request,
 };
+use futures::future::OptionFuture;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
@@ -165,7 +166,9 @@ impl Adapter {
         let (invalidator, squash) = (self.invalidator.clone(), self.squash());
         let outsider = how.kill_privileges.then(|| self.outsider(request, inode));
         let may_bypass = !writes && !runs && self.drops_pages;
+        let sync = syncs::before_open(&dfs, flags);
         let work = async move {
+            OptionFuture::from(sync).await.transpose()?;
             if !reads_only {
                 dfs.check_writable(asked.inode).await?;
             }

@@ -563,14 +563,15 @@ impl Filesystem for Adapter {
         reply: ReplyIoctl,
     ) {
         self.note(request);
-        if command != dfs_proto::mount::SYNC_IOCTL {
-            return reply.error(Errno::ENOTTY);
+        match command {
+            dfs_proto::mount::SYNC_IOCTL => self.sync_mount(inode, reply),
+            _ => reply.error(Errno::ENOTTY),
         }
-        let dfs = self.dfs.clone();
-        let work = async move { dfs.sync_all().await };
-        let done = |reply: ReplyIoctl, ()| reply.ioctl(0, &[]);
-        self.answers
-            .later(asked(Verb::Fsyncdir, inode), reply, work, done);
+    }
+
+    fn syncfs(&self, request: &Request, inode: INodeNo, reply: ReplyEmpty) {
+        self.note(request);
+        self.sync_filesystem(inode, reply);
     }
 
     fn poll(

@@ -17,6 +17,7 @@ mod ranges;
 mod requester;
 mod shared;
 mod squash;
+mod syncs;
 mod winner;
 mod xattrs;
 

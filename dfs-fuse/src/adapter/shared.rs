@@ -41,6 +41,9 @@ use std::{
     },
 };
 
+/// FUSE_HAS_SYNCFS of linux/fuse.h, since protocol 7.47. The kernel offers it only to root of the machine.
+const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
+
 /// Maximum request size in bytes, which is the kernel's default limit.
 pub(super) const REQUEST_BYTES: u32 = 1 << 20;
 
@@ -54,7 +57,7 @@ pub(super) const BACKGROUND: u16 = u16::MAX;
 /// The block size that statfs reports.
 pub(super) const STATFS_BLOCK_BYTES: u32 = 4096;
 
-pub(super) const CAPABILITIES: [InitFlags; 10] = [
+pub(super) const CAPABILITIES: [InitFlags; 11] = [
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_ATOMIC_O_TRUNC,
@@ -66,6 +69,7 @@ pub(super) const CAPABILITIES: [InitFlags; 10] = [
     InitFlags::FUSE_FLOCK_LOCKS,
     // Allows lookup by id of inodes that the kernel has evicted.
     InitFlags::FUSE_EXPORT_SUPPORT,
+    HAS_SYNCFS,
 ];
 
 /// Makes the kernel enforce ACLs, and leave the umask and default ACL of new inodes to the mount.

@@ -4,6 +4,7 @@ use crate::{
     adapter::{
         shared::{Adapter, asked},
         squash::{Need, Squash},
+        syncs::{self, Syncing},
     },
     caller::thread_of,
     listing::{BareReply, Names, OpenDirectory},
@@ -17,6 +18,7 @@ use dfs_proto::{error::FsError, id::InodeId};
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, OpenFlags, ReplyDirectoryPlus, ReplyOpen, Request,
 };
+use futures::future::OptionFuture;
 use std::sync::atomic::Ordering;
 
 /// The handle of a top that root may not list. Unmounts, syncs and nudges must still open it.
@@ -37,9 +39,9 @@ impl Adapter {
             return self.past.open_directory(inode, reply);
         }
         let counted = self.counted.directory(flags.0);
-        let squash = self.squash();
-        if squash.applies() {
-            return self.open_squashed(squash, inode, counted, reply);
+        let (squash, sync) = (self.squash(), syncs::before_open(&self.dfs, flags));
+        if squash.applies() || sync.is_some() {
+            return self.open_uncached((squash, sync), inode, counted, reply);
         }
         let inode = top::inode(inode);
         let flags = match self.reader.opens(inode) {
@@ -54,12 +56,19 @@ impl Adapter {
         );
     }
 
-    /// Opens a directory for a squashed root, without the listing that the kernel has cached for other users.
-    fn open_squashed(&self, squash: Squash, inode: INodeNo, counted: bool, reply: ReplyOpen) {
+    /// Opens a directory for a squashed root or after a sync, without the listing that the kernel has cached.
+    fn open_uncached(
+        &self,
+        (squash, sync): (Squash, Option<Syncing>),
+        inode: INodeNo,
+        counted: bool,
+        reply: ReplyOpen,
+    ) {
         let (asked, all) = (asked(Verb::Readdir, inode), self.directories.clone());
         let handle = self.next_directory.fetch_add(1, Ordering::Relaxed);
         let directory = self.record_directory(handle, asked.inode, false, counted);
         let work = async move {
+            OptionFuture::from(sync).await.transpose()?;
             match squash.check(asked.inode, Need::Read).await {
                 Err(Error::Refused(FsError::Denied(_))) if inode == INodeNo::ROOT => Ok(None),
                 checked => checked.map(|()| Some(directory)),

@@ -17,3 +17,4 @@ mod moves;
 mod outages;
 mod quotas;
 mod sharing;
+mod syncs;

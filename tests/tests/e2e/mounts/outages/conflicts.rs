@@ -38,6 +38,9 @@ fn a_writer_lists_takes_and_discards_its_files_and_sync_fails_until_then() {
             .all(|file| dfs_tests::kernel::close(file).is_err())
     );
 
+    for path in [&ours, &ours.join("unwanted")] {
+        assert!(!shell::run(&format!("sync -f {path:?}")).status.success());
+    }
     assert!(!succeeds("sync .") && succeeds("reload .") && !succeeds("sync ."));
     assert!(shell::ok(&line("status")).contains("/gone, /text, /unwanted"));
     let note = shell::ok(&line("status --json"));
