@@ -5,6 +5,7 @@ pub(crate) mod leader;
 mod paths;
 pub(crate) mod patience;
 pub(crate) mod retry;
+mod squash;
 
 pub(crate) use dfs_client::tree::this_user;
 
@@ -486,6 +487,7 @@ impl Admin {
         let shown = printable(&place.path);
         for _ in 0..=LINKS_MAX {
             let (path, end) = (&place.path, place.path.len());
+            Box::pin(self.check_searchable(path)).await?;
             let (at, found) = match self.find_exact(path).await {
                 Ok(attr) if attr.kind == FileKind::Symlink && follow => (end, attr),
                 Ok(attr) => return Ok(attr),

@@ -27,6 +27,7 @@ pub(crate) async fn run(args: &args::Shown, out: &mut dyn Write) -> Result<(), F
     let (admin, place) = Admin::of_path(&args.named.master, &args.named.path).await?;
     let status = admin.status_again().await?;
     let attr = admin.find_present(&place, true).await?;
+    admin.check_readable(&place.path, &attr).await?;
     let path = printable(&place.path);
     if args.json {
         return print(

@@ -30,6 +30,7 @@ pub(crate) async fn run(args: &args::Ls, out: &mut dyn Write) -> Result<(), Fail
             false => print(out, line(Some(&attr), &name, target.as_deref())),
         };
     }
+    admin.check_readable(&place.path, &attr).await?;
     let (bar, shown) = (spinner(), printable(&place.path));
     let mut separator = args.json.then_some("[");
     let mut buffered: Vec<Entry> = Vec::new();

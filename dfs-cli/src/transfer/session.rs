@@ -10,7 +10,7 @@ use dfs_client::{
     Dfs, Settings,
     tree::{self, Threads},
 };
-use dfs_host::{clock::SystemClock, procfs, task};
+use dfs_host::{clock::SystemClock, task};
 use std::{sync::Arc, time::Duration};
 
 /// A command reads each byte once, so the cache holds only the read-ahead.
@@ -31,19 +31,9 @@ impl Session {
         command: &str,
         timeout: Duration,
     ) -> Result<Session, Failure> {
-        let (usual, masters) = (Settings::default(), admin.masters.clone());
-        let others = masters
-            .addresses
-            .iter()
-            .filter(|one| **one != admin.address);
+        let (usual, masters) = (admin.session_settings(command), admin.masters.clone());
+        let patience = usual.operation_timeout.max(timeout);
         let settings = Settings {
-            master: [&admin.address]
-                .into_iter()
-                .chain(others)
-                .map(ToString::to_string)
-                .collect(),
-            host: procfs::host_name().unwrap_or_default(),
-            purpose: command.to_owned(),
             // The command watches for silence instead.
             operation_timeout: Settings::NO_TIMEOUT,
             cache_bytes: CACHE_BYTES,
@@ -51,7 +41,6 @@ impl Session {
         };
         let threads = Threads::start(|_| {}).map_err(machine("start"))?;
         let connecting = Dfs::connect_as(settings, Arc::new(SystemClock), keyring().clone());
-        let patience = usual.operation_timeout.max(timeout);
         let dfs =
             tokio::time::timeout(patience, task::spawn_on(&threads.runtime, connecting)).await;
         let dfs = dfs
