@@ -21,6 +21,7 @@ mod settings;
 mod tasks;
 mod write;
 
+pub use cache::erase_disk_cache;
 pub use cache_holder::{CacheHolder, NoCache};
 pub use call::Call;
 pub use dfs_host::journal::Journal;

@@ -23,6 +23,7 @@ pub(crate) use attrs::tests::attr;
 pub(crate) use attrs::{Attrs, Reopened};
 pub(crate) use demand::Demands;
 pub(crate) use disk::DiskCache;
+pub use disk::erase_disk_cache;
 pub(crate) use layout::{Extents, Part};
 pub(crate) use listings::{FIRST_COOKIE, Listings};
 pub(crate) use misses::{Fetch, Misses};

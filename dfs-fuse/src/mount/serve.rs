@@ -27,7 +27,7 @@ use crate::{
     settings::Settings,
     wakeups::Handoff,
 };
-use dfs_client::Dfs;
+use dfs_client::{Dfs, erase_disk_cache};
 use dfs_host::{
     board::Board,
     clock::Clock,
@@ -38,6 +38,7 @@ use dfs_host::{
     task,
 };
 use dfs_proto::{
+    id::FilesystemId,
     mount::{Lineage, PURPOSE},
     wire::Keyring,
 };
@@ -116,6 +117,16 @@ impl Process {
         let Some(bytes @ 1..) = bytes.or(folder.as_ref().map(|_| USUAL_BYTES)) else {
             return;
         };
+        match self.cache_folder(options, dir) {
+            Some(folder) => dfs.cache_on_disk(&folder, bytes),
+            None => tracing::warn!(
+                "the disk cache is off: set `cache-dir` to a folder outside the mount point"
+            ),
+        }
+    }
+
+    fn cache_folder(&self, options: &MountOptions, dir: &Path) -> Option<PathBuf> {
+        let (folder, _) = options::disk_cache(&self.settings).unwrap_or_default();
         // A node of Kubernetes has one mount of each kind.
         let name = if options.flags.contains(nix::mount::MsFlags::MS_RDONLY) {
             "cache-ro"
@@ -123,12 +134,26 @@ impl Process {
             "cache"
         };
         let folder = folder.or_else(|| Some(self.unsent_folder(dir)?.with_file_name(name)));
-        match folder.filter(|folder| !leads_into(folder, dir)) {
-            Some(folder) => dfs.cache_on_disk(&folder, bytes),
-            None => tracing::warn!(
-                "the disk cache is off: set `cache-dir` to a folder outside the mount point"
-            ),
-        }
+        folder.filter(|folder| !leads_into(folder, dir))
+    }
+
+    /// Erases the disk cache of an identity that the masters refuse, as a running mount does.
+    pub(super) async fn erase_cache(
+        &self,
+        keyring: &Keyring,
+        dir: &Path,
+    ) -> Result<(), MountError> {
+        let folder = self.cache_folder(&options::of(&self.settings)?, dir);
+        let Some((folder, own)) = folder.zip(keyring.credentials()) else {
+            return Ok(());
+        };
+        blocking(move || {
+            if let Err(error) = erase_disk_cache(&folder, FilesystemId(own.filesystem())) {
+                tracing::warn!("the disk cache in {folder:?} is not erased: {error}");
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// The folder for the unsent changes of the mount on `dir`.

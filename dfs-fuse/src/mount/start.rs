@@ -227,8 +227,12 @@ async fn connect(
         match connected {
             Ok(Ok(dfs)) => return enter(process, dfs).await,
             Ok(Err(error @ Error::NotAnAddress(_))) => return Err(error.into()),
-            Ok(Err(Error::Refused(FsError::Denied(why)))) if !settings.retry => {
-                return Err(MountError::Refused(why));
+            Ok(Err(Error::Refused(FsError::Denied(why)))) => {
+                process.erase_cache(&keyring, dir).await?;
+                if !settings.retry {
+                    return Err(MountError::Refused(why));
+                }
+                last_error = Some(why);
             }
             Ok(Err(error)) => last_error = Some(error.to_string()),
             Err(why) => last_error = why.or(last_error),

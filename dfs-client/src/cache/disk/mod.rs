@@ -5,7 +5,10 @@ mod folder;
 use super::{Run, Tag};
 use crate::link::Master;
 use bytes::Bytes;
-use dfs_proto::{id::BlockId, mount::DiskCacheReport};
+use dfs_proto::{
+    id::{BlockId, FilesystemId},
+    mount::DiskCacheReport,
+};
 use folder::Folder;
 use std::{
     io,
@@ -139,6 +142,15 @@ impl DiskCache {
     fn submit(&self, job: impl FnOnce(&mut Folder) -> io::Result<()> + Send + 'static) {
         // A dropped read is a miss.
         let _ = self.jobs.try_send(Box::new(job));
+    }
+}
+
+/// Removes a file system's files from the disk cache in `parent`, unless a client is using them. Blocks.
+pub fn erase_disk_cache(parent: &Path, filesystem: FilesystemId) -> io::Result<()> {
+    let path = parent.join(filesystem.to_string());
+    match path.exists() {
+        true => Folder::open(&path, 0).map(drop),
+        false => Ok(()),
     }
 }
 

@@ -40,6 +40,45 @@ mod as_root {
     }
 
     #[test]
+    fn a_squashed_root_cannot_look_into_a_closed_home() {
+        let (_machines, [alpha]) = Machines::named(["alpha"]);
+        alpha.ok(&format!(
+            r#"dfs init --masters 1; {FUNCTIONS}
+            (cd mnt/dfs; install -d -m 700 -o 1000 ann listed; touch {{ann,listed}}/file; ln -s /listed ann/link
+                install -m 600 -o 1000 /dev/null secret; setfacl -m u:65534:rx listed; sync .)
+            $(dfs invite client --squash-root=no) --identity $PWD/trusted; $(dfs invite client) --identity $PWD/squashed
+            export DFS_IDENTITY=$PWD/squashed; dfs stat /ann; dfs ls / | grep secret; dfs ls /listed | grep file
+            for words in 'ls /ann' 'stat /ann/file' 'stat /ann/missing' 'locate /ann/file' 'ls /ann/link/' 'locate /secret' 'policy show /ann/file'; do
+                refuses 'squashes root' dfs $words
+            done
+            export DFS_IDENTITY=$PWD/trusted; dfs ls /ann | grep file; dfs locate /ann/file"#
+        ));
+    }
+
+    #[test]
+    fn a_revoked_mount_erases_its_disk_cache_at_its_next_start() {
+        let (_machines, [alpha]) = Machines::named(["alpha"]);
+        let mount = "dfs --identity $PWD/laptop mount far -o cache_dir=$PWD/cache";
+        alpha.ok(&format!(
+            "dfs init --masters 1; $(dfs invite client) --identity $PWD/laptop; mkdir far; {mount}; dfs umount far"
+        ));
+        let (all, status) = (alpha.json("identity list"), alpha.json("status"));
+        let (laptop, own) = (
+            all.as_array().unwrap().last().unwrap(),
+            &status["filesystem"],
+        );
+        let laptop = &laptop["identity"];
+        let name = format!("{0:016x}-{0:016x}", 1);
+        alpha.ok(&format!(
+            "mkdir -p cache/{{{own},other}}; echo secret | tee cache/{{{own},other}}/{name}; dfs revoke {laptop}"
+        ));
+        alpha.fails(mount, "revoked");
+        alpha.ok(&format!(
+            "test ! -e cache/{own}/{name}; test -e cache/other/{name}"
+        ));
+    }
+
+    #[test]
     fn identities_limit_the_commands_and_a_user_without_one_uses_the_mount() {
         let (_machines, [alpha]) = Machines::named(["alpha"]);
         alpha.ok(&format!(
