@@ -46,6 +46,13 @@ fn is_tool(program: &str) -> bool {
     PLAIN_TOOLS.contains(&program) || PARENT_TOOLS.contains(&program) || program == "rsync"
 }
 
+impl Process {
+    /// The program, or `None` for any tool.
+    fn kind(&self) -> Option<String> {
+        (!is_tool(&self.program)).then(|| self.program.clone())
+    }
+}
+
 /// Recent facts by thread id, with the time of their reading.
 struct Cached<T>(LruCache<u32, (Duration, Option<T>)>);
 
@@ -135,8 +142,7 @@ impl Removers {
 
     /// The command of its shell that a new process continues, or else `fresh`.
     fn join(&self, lines: &mut Lines, line: Line, process: &Process, fresh: u64) -> u64 {
-        let program = (!is_tool(&process.program)).then(|| process.program.clone());
-        let key = (line.shell, program);
+        let key = (line.shell, process.kind());
         let continued = lines.peek(&key).filter(|(earlier, command)| {
             let pause = if line.follows(*earlier) {
                 LINE_PAUSE
@@ -149,6 +155,15 @@ impl Removers {
         let command = continued.map_or(fresh, |(_, command)| *command);
         lines.put(key, (line, command));
         command
+    }
+
+    /// The command of a shell that has become this process, as `sh -c` does for the end of its line.
+    fn resume(&self, lines: &Lines, process: &Process, now: Duration) -> Option<u64> {
+        let (line, command) = *lines.peek(&(process.id, process.kind()))?;
+        let last = self.last_active(command)?;
+        // A process that has only reused the shell's id has started later.
+        (line.marks == [0; 2] && process.started <= last && now < last + LOOP_PAUSE)
+            .then_some(command)
     }
 
     /// The command of a thread's removal; `None` if the thread is invisible.
@@ -188,10 +203,12 @@ impl Removers {
             return Some(run.remover.clone());
         }
         let mut command = self.ids.hash_one((process, written, now));
-        if (is_tool || written.is_none() && now < process.started + PAUSE)
-            && let Some(line) = processes.line(process.id)
-        {
-            command = self.join(&mut state.lines, line, process, command);
+        if is_tool || written.is_none() && now < process.started + PAUSE {
+            if let Some(own) = self.resume(&state.lines, process, now) {
+                command = own;
+            } else if let Some(line) = processes.line(process.id) {
+                command = self.join(&mut state.lines, line, process, command);
+            }
         }
         self.note_active(command, now);
         let ancestry = written.is_none().then(|| processes.ancestry(process.id));

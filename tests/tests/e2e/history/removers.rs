@@ -65,6 +65,18 @@ find d/c -type f -exec sh -c 'rm $0; true' {} ';'
 exit
 END"#;
 
+/// The shell of `su -c` has its own session, and becomes its last program.
+#[test]
+fn a_shell_that_becomes_its_last_program_is_one_command() {
+    let cluster = Cluster::without_snapshots();
+    run(
+        &cluster,
+        r#"mkdir d; touch d/{a,b}; dfs snapshot create
+        setsid -fw sh -c 'rm d/a; exec rm d/b'; says 'restored 2 files' dfs undo d"#,
+    );
+    cluster.end();
+}
+
 #[test]
 fn each_line_of_a_script_or_terminal_is_one_command() {
     let cluster = Cluster::without_snapshots();
