@@ -1,6 +1,10 @@
 //! `dfs up`: starts each daemon of a cluster that is not running, so it also recovers from a crash.
 
-use super::{cluster::Cluster, find, metrics, preflight, stop::stop_daemons};
+use super::{
+    cluster::Cluster,
+    find, metrics, preflight,
+    stop::{change_mode, stop_daemons},
+};
 use crate::{
     args,
     failure::{Failure, machine},
@@ -186,7 +190,11 @@ async fn start_daemons(
     match find::mount_at(dir) {
         _ if args.no_mount => return Ok(()),
         // After an unmount, the previous daemon may still be flushing.
-        None => cluster.mount().stop().await?,
+        None => {
+            cluster.mount().stop().await?;
+            // No program of this user then writes to the local disk while the cluster is down.
+            change_mode(dir, |mode| mode & !0o222);
+        }
         Some(mount) if matches!(mounts::ask(&mount).await, State::Dead) => {}
         Some(mount) if mount.master == Some(cluster.socket("master")) => return Ok(()),
         Some(_) => return Err(Obstacle::PointMounted(shell_word(dir)).into()),

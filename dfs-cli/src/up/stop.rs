@@ -12,8 +12,9 @@ use crate::{
 };
 use futures::future::try_join_all;
 use std::{
-    fs::File,
+    fs::{self, File, Permissions},
     io::{self, Seek, SeekFrom, Write},
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
     time::Duration,
 };
@@ -42,6 +43,9 @@ pub(crate) async fn run(args: &args::Down, out: &mut dyn Write) -> Result<(), Fa
     let detached = detach_remaining(&cluster).await;
     stop_daemons(&cluster).await?;
     if args.wipe {
+        if let Some(dir) = cluster.dir().filter(|dir| find::mount_at(dir).is_none()) {
+            change_mode(&dir, |mode| mode | 0o200);
+        }
         cluster.wipe()?;
         return detached.and(print(out, format!("stopped and wiped {data}")));
     }
@@ -51,6 +55,13 @@ pub(crate) async fn run(args: &args::Down, out: &mut dyn Write) -> Result<(), Fa
             why,
         }),
         None => detached.and(print(out, format!("stopped {data}"))),
+    }
+}
+
+/// Changes the mode of a bare mount point, if this user may.
+pub(super) fn change_mode(dir: &Path, change: fn(u32) -> u32) {
+    if let Ok(bare) = dir.metadata() {
+        let _ = fs::set_permissions(dir, Permissions::from_mode(change(bare.mode())));
     }
 }
 

@@ -12,11 +12,11 @@ use nix::{
     mount::{MntFlags, MsFlags},
 };
 use std::{
-    fs::OpenOptions,
+    fs::{File, OpenOptions, Permissions},
     io,
     os::{
         fd::{AsRawFd, OwnedFd, RawFd},
-        unix::net::UnixStream,
+        unix::{fs::PermissionsExt, net::UnixStream},
     },
     path::Path,
     process::{Command, Stdio},
@@ -68,6 +68,7 @@ pub(crate) fn attach(
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
         Err(error) => return Err(error.into()),
     }
+    let _writable = Writable::make(dir);
     match attach_by_fusermount(dir, &source, options, !options.private) {
         Err(AttachError::FusermountRefused(why)) if why.contains("user_allow_other") => {
             tracing::info!(
@@ -76,6 +77,25 @@ pub(crate) fn attach(
             attach_by_fusermount(dir, &source, options, false)
         }
         other => other,
+    }
+}
+
+/// A closed mount point that its owner may write until this is dropped, because fusermount3 demands that.
+struct Writable(File, Permissions);
+
+impl Writable {
+    fn make(dir: &Path) -> Option<Writable> {
+        let bare = File::open(dir).ok()?;
+        let closed = Some(bare.metadata().ok()?.permissions()).filter(Permissions::readonly)?;
+        let open = Permissions::from_mode(closed.mode() | 0o200);
+        bare.set_permissions(open).ok()?;
+        Some(Writable(bare, closed))
+    }
+}
+
+impl Drop for Writable {
+    fn drop(&mut self) {
+        let _ = self.0.set_permissions(self.1.clone());
     }
 }
 

@@ -74,6 +74,14 @@ mod as_root {
     }
 
     #[test]
+    fn the_bare_mount_point_takes_no_writes_until_a_wipe() {
+        let script = r#"dfs up --minions 1; touch dfs/file; dfs umount dfs; test ! -w dfs
+            dfs mount dfs; rm dfs/file; dfs down; test ! -w dfs
+            dfs up; touch dfs/file; dfs down dfs --wipe; touch dfs/local"#;
+        on_a_machine(&binary("dfs"), NOBODY, script);
+    }
+
+    #[test]
     fn messages_name_the_remedies_of_a_private_cluster() {
         let script = r#"dfs up --minions 2; seq 100000 > dfs/numbers; sync dfs/numbers
             dfs up --minions 3
