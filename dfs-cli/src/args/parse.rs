@@ -56,7 +56,9 @@ pub(super) fn parse(words: Vec<OsString>) -> Result<Line, Error> {
     }
     let is_data = |word: &OsString| word.as_encoded_bytes().starts_with(b"--data");
     let hint = match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(word)) => synonyms::hint(command, word),
+        Some(ContextValue::String(word)) => {
+            fstab_hint(word, rest).or_else(|| synonyms::hint(command, word))
+        }
         _ => command
             .filter(|command| command.get_name() == "restore" && !rest.iter().any(is_data))
             .map(|_| RESTORE_HINT.to_owned()),
@@ -71,6 +73,17 @@ pub(super) fn parse(words: Vec<OsString>) -> Result<Line, Error> {
     }
     keep_only_typos(&mut error);
     Err(error)
+}
+
+/// For the line `dfs#SOURCE DIR fuse` of /etc/fstab, mount.fuse runs `dfs SOURCE DIR -o OPTIONS`.
+fn fstab_hint(source: &str, rest: &[OsString]) -> Option<String> {
+    let [dir, flag, _] = rest else { return None };
+    let dir = dir
+        .to_str()
+        .filter(|dir| dir.starts_with('/') && flag == "-o")?;
+    Some(format!(
+        "in /etc/fstab, write `{source} {dir} dfs _netdev` instead of `dfs#{source}` and the type fuse"
+    ))
 }
 
 /// Joins a date and its time of day, which the shell splits if a printed time is pasted without quotes.

@@ -72,6 +72,8 @@ mod as_root {
             r#"dfs mount "$M" n; mkdir n/home; echo text > n/home/f; dfs umount n
             printf '#!/bin/sh\necho starting\n' > bin/systemctl
             printf '#!/bin/sh\necho "$@" > /run/test/flagged\n' > bin/chattr; chmod +x bin/*
+            echo "$M $PWD/m dfs user 0 0" > fstab; mount m; umount m; test ! -e flagged
+            echo "$M $PWD/m dfs defaults 0 0" > fstab; mount m; umount m; rm flagged
             echo "$M:/home/ $PWD/m dfs defaults 0 0" > fstab
             kill -STOP $MASTER; mount -a; fails touch m/astray; grep -x "+i $PWD/m" flagged
             kill -CONT $MASTER; eventually grep text m/f; mount -a"#,
@@ -100,6 +102,7 @@ mod as_root {
             mount -t dfs -o user "$M" m; has nosuid; has nodev; umount m
             echo "$M $PWD/m dfs defaults,suid 0 0" > fstab
             mount m; fails has nosuid; has nodev; mount -o remount,ro m; has ro; fails has nosuid; has nodev; umount m; : > fstab
+            rmdir m 2> /dev/null || chattr -i m; mkdir -p m
             mount -t dfs -o nosymfollow,lazytime,norelatime "$M" m; ln -s file m/link; fails cat m/link; umount m
             touch m/covered; code=0; mount -t dfs "$M" m || code=$?; test $code = 32
             mount -t dfs -o owner_only,nonempty "$M" m; has rw; fails has allow_other"#,
@@ -111,6 +114,7 @@ mod as_root {
         on_a_machine(
             r#"fails mount -t dfs -o op-timeout=soon "$M" m 2> out; grep 'op-timeout.*invalid value' out
             fails mount -t dfs "dfs://$M/home" m 2> out; grep -F "write $M:/home" out
+            fails dfs "$M" "$PWD/m" -o rw,dev,suid 2> out; grep -F "write \`$M $PWD/m dfs" out
             mount -t dfs -o _netdev,op-timeout=1s,stop_timeout=1s,log=debug "$M" m
             kill -STOP $MASTER; fails mkfifo m/pipe; kill -CONT $MASTER
             grep DEBUG /var/log/dfs/*"#,
