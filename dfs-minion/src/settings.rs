@@ -113,7 +113,7 @@ fn parse_reserve(text: &str) -> Result<Reserve, String> {
     let Some(share) = text.trim().strip_suffix('%') else {
         return parse_bytes(text)
             .map(Reserve::Bytes)
-            .map_err(|why| why.to_string());
+            .map_err(|why| format!("{why}; write a share like 20%"));
     };
     let share = share.trim().parse().ok().filter(|share| *share <= 90);
     share
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(settings.reserve, Some(Reserve::Bytes(1 << 30)));
         assert_eq!(parse_reserve(" 20 %").map(|share| share.of(1000)), Ok(200));
         assert!(
-            ["91%", "-1%", "%"]
+            ["91%", "-1%", "%", "0.2"]
                 .iter()
                 .all(|text| parse_reserve(text).is_err())
         );

@@ -13,6 +13,9 @@ pub enum UnitError {
     /// The unit is unknown.
     #[error("{0:?} is not a unit; use one of {1}")]
     Unit(String, &'static str),
+    /// The text has decimals but no unit, so it is probably no number of bytes.
+    #[error("{0:?} is no whole number of bytes; add a unit, as in {0}GiB")]
+    Fraction(String),
     /// The value overflows 64 bits.
     #[error("{0:?} is too large")]
     TooLarge(String),
@@ -68,6 +71,10 @@ const NANOS: Units = &[
 
 /// Bytes: `4096`, `64KiB` or `64k` (both 65,536), `1.5GB` (1,500,000,000). Case does not matter.
 pub fn parse_bytes(text: &str) -> Result<u64, UnitError> {
+    let decimals = text.trim().split_once('.').map_or("", |parts| parts.1);
+    if decimals.parse::<u128>().is_ok_and(|decimals| decimals > 0) {
+        return Err(UnitError::Fraction(text.trim().to_owned()));
+    }
     parse(
         text,
         BYTES,
@@ -122,7 +129,7 @@ pub fn parse_rate(text: &str) -> Result<u64, UnitError> {
     rate.map_err(|error| match error {
         UnitError::NoNumber(_, example) => UnitError::NoNumber(text.to_owned(), example),
         UnitError::TooLarge(_) => UnitError::TooLarge(text.to_owned()),
-        unit @ UnitError::Unit(..) => unit,
+        other @ (UnitError::Unit(..) | UnitError::Fraction(_)) => other,
     })
 }
 
@@ -250,6 +257,12 @@ mod tests {
         ] {
             assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
         }
+    }
+
+    #[test]
+    fn a_fraction_needs_a_unit() {
+        assert_eq!(parse_bytes("0.2"), Err(UnitError::Fraction("0.2".into())));
+        assert_eq!(parse_bytes("4096.0"), Ok(4096));
     }
 
     #[test]
