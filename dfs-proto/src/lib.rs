@@ -8,6 +8,7 @@ pub mod activity;
 pub mod attr;
 pub mod block;
 pub mod block_file;
+mod bounded;
 pub mod change;
 pub mod checksum;
 pub mod cold;

@@ -119,6 +119,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "mount",
                     "volume",
                     "block_file",
+                    "bounded",
                 ],
             ),
             (3, &["service"]),

@@ -3,6 +3,7 @@
 //! The wire encodes fields by position, so a released reply can never gain one. The two messages here
 //! travel as lists of named values instead. A reader skips the names that it does not know, and finds
 //! `None` for those that the writer did not know. A released fact therefore keeps its name and type.
+//! A known name with an undecodable value fails the message, because `None` would hide that fact.
 
 use super::{
     BackupSpace, ClusterEvent, Condition, Eviction, GroupStatus, Occupancy, OffsiteProgress,
@@ -10,13 +11,15 @@ use super::{
 };
 use crate::{
     activity::{ChartQuery, Frame, Overview, UserLoad},
+    bounded,
     id::MinionId,
     minion::DiskNote,
     time::Timestamp,
     volume::VolumeStatus,
 };
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser::Error};
+use std::cell::Cell;
 
 /// Defines a struct of optional fields that are encoded by name.
 macro_rules! named {
@@ -41,10 +44,15 @@ macro_rules! named {
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<$name, D::Error> {
                 let mut all = $name::default();
-                for (name, bytes) in Vec::<(String, Bytes)>::deserialize(deserializer)? {
+                let fields = Vec::<(String, Bytes)>::deserialize(deserializer)?;
+                // The wire's decoder sees the values as plain bytes, so their lists are charged here.
+                let left = Cell::new(bounded::LISTS_BYTES_MAX.saturating_sub(size_of_val(&*fields)));
+                for (name, bytes) in fields {
+                    let fail = |why| de::Error::custom(format!("cannot decode {name}: {why}"));
                     match &*name {
-                        // A later build may have added a variant inside the value.
-                        $(stringify!($field) => all.$field = postcard::from_bytes(&bytes).ok(),)+
+                        $(stringify!($field) => {
+                            all.$field = Some(bounded::take_within(&bytes, &left).map_err(fail)?.0);
+                        })+
                         _ => {}
                     }
                 }
@@ -247,7 +255,7 @@ impl Facts {
 mod tests {
     use super::*;
 
-    named! { #[expect(unreachable_pub, reason = "the macro serves public types")] Later { colour: String, now: Timestamp, backup: bool, } }
+    named! { #[expect(unreachable_pub, reason = "the macro serves public types")] Later { colour: String, now: Timestamp, } }
 
     #[test]
     fn earlier_and_later_builds_skip_each_others_fields() {
@@ -258,7 +266,6 @@ mod tests {
         let later = Later {
             colour: Some("red".to_owned()),
             now,
-            backup: Some(true),
         };
         let read: Facts = postcard::from_bytes(&postcard::to_stdvec(&later).unwrap()).unwrap();
         assert_eq!(
@@ -281,6 +288,26 @@ mod tests {
                 ..Later::default()
             }
         );
+    }
+
+    fn encoded(fields: &[(&str, &[u8])]) -> Vec<u8> {
+        postcard::to_stdvec(fields).unwrap()
+    }
+
+    #[test]
+    fn an_undecodable_fact_fails_its_message() {
+        assert!(bounded::take::<Facts>(&encoded(&[("unknown", &[1])])).is_ok());
+        assert!(bounded::take::<Facts>(&encoded(&[("backup", &[1])])).is_err());
+    }
+
+    #[test]
+    fn the_lists_of_all_fields_share_the_bound_of_a_message() {
+        let over_half = bounded::LISTS_BYTES_MAX / size_of::<String>() * 2 / 3;
+        let names = postcard::to_stdvec(&vec![""; over_half]).unwrap();
+        for (times, is_taken) in [(1, true), (2, false)] {
+            let request = encoded(&vec![("names", &*names); times]);
+            assert_eq!(bounded::take::<Wanted>(&request).is_ok(), is_taken);
+        }
     }
 
     #[test]

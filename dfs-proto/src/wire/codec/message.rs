@@ -4,8 +4,10 @@
 //! duration would overflow tarpc's clock arithmetic, and trace ids are unused. Replies use tarpc's
 //! own `Response`.
 
-use super::bounded;
-use crate::wire::deadline::{time_left, within};
+use crate::{
+    bounded,
+    wire::deadline::{time_left, within},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::time::Duration;
 use tarpc::{ClientMessage, Request, Response, ServerError};

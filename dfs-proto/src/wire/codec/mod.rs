@@ -1,6 +1,5 @@
 //! The wire codec: encodes messages and payloads as frames, and adapts a link to a tarpc transport.
 
-mod bounded;
 mod buffers;
 mod frame;
 mod framed;

@@ -4,7 +4,6 @@
 //! deserialiser therefore charges each element's size, and aborts above [`LISTS_BYTES_MAX`]. It
 //! forwards everything else. Strings and byte strings are not charged, because they do not expand.
 
-use super::frame::MESSAGE_BYTES_MAX;
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess,
     VariantAccess, Visitor,
@@ -13,13 +12,20 @@ use std::{cell::Cell, fmt};
 
 /// The limit on the in-memory size of a message's lists. It admits a message full of pieces, the
 /// longest list in use.
-pub(super) const LISTS_BYTES_MAX: usize = 3 * MESSAGE_BYTES_MAX;
+pub(crate) const LISTS_BYTES_MAX: usize = 6 << 20;
 
 /// Decodes a message from the front of `bytes`, and returns it with the remaining bytes.
-pub(super) fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), postcard::Error> {
+pub(crate) fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), postcard::Error> {
+    take_within(bytes, &Cell::new(LISTS_BYTES_MAX))
+}
+
+/// Like [`take`], for one of several values that share the budget `left`.
+pub(crate) fn take_within<'a, T: DeserializeOwned>(
+    bytes: &'a [u8],
+    left: &Cell<usize>,
+) -> Result<(T, &'a [u8]), postcard::Error> {
     let mut inner = postcard::Deserializer::from_bytes(bytes);
-    let left = Cell::new(LISTS_BYTES_MAX);
-    let message = T::deserialize(bounded(&mut inner, &left))?;
+    let message = T::deserialize(bounded(&mut inner, left))?;
     Ok((message, inner.finalize()?))
 }
 
@@ -262,7 +268,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Bounded<'_, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{block::Piece, checksum::Crc32c, id::InodeId};
+    use crate::{block::Piece, checksum::Crc32c, id::InodeId, wire::MESSAGE_BYTES_MAX};
     use serde::{Deserialize, Serialize};
     use std::collections::BTreeMap;
 
