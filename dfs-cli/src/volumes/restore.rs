@@ -29,8 +29,10 @@ use dfs_proto::{
 };
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
+    ffi::OsStr,
+    fs::Metadata,
     io::{self, Write},
-    os::unix::fs::MetadataExt,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::Path,
 };
 
@@ -183,7 +185,39 @@ async fn prepare(
         .map(|()| new)
     };
     let new = adopt().map_err(Error::from)?;
-    copy_rules(&master, &path, new).await.map(|()| new)
+    copy_rules(&master, &path, new).await?;
+    copy_inner_policies(&master, &path, draft)
+        .await
+        .map(|()| new)
+}
+
+/// Gives the subdirectories of `to` the numbers of copies that those of `from` have of their own.
+async fn copy_inner_policies(master: &args::Master, from: &Path, to: &Path) -> Result<(), Failure> {
+    let (admin, place, _) = Admin::of_file(master, from).await?;
+    let top = [&place.path[..], b"/"].concat();
+    for own in admin.policies().await? {
+        let Some(below) = own.path.strip_prefix(&*top) else {
+            continue;
+        };
+        // The restored state may lack the directory, or have a symbolic link on its path.
+        let mut twin = Some((to.to_owned(), InodeId(0)));
+        for name in Path::new(OsStr::from_bytes(below)) {
+            twin = twin.and_then(|(above, _)| {
+                let path = above.join(name);
+                let found = path.symlink_metadata().ok().filter(Metadata::is_dir)?;
+                Some((path, InodeId(found.ino())))
+            });
+        }
+        if let Some((_, twin)) = twin {
+            ask_patiently!(
+                admin,
+                "the volume's policies",
+                set_policy(twin, Some(own.copies))
+            )
+            .await?;
+        }
+    }
+    Ok(())
 }
 
 /// Gives a directory the quota and the policies that another one has of its own.

@@ -7,7 +7,7 @@ use crate::{
         inline, space,
     },
     namespace::{directory, unlink, xattr},
-    policy::blocks::want,
+    policy::{self, blocks::want},
     quota::{self, account::Growth},
     tables::{
         key::{Key, all},
@@ -354,6 +354,7 @@ fn copy(
     if row.is_directory() {
         quota::defaults::restore(txn, (request, source.inode), (one.inode, &mut row))?;
         if request.new_name.is_none() {
+            policy::set::restore(txn, source.inode, (one.inode, &mut row))?;
             restore_volume(txn, source.inode, (one.inode, &mut row))?;
         }
     }

@@ -60,6 +60,7 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Trim(_) => row::<TrimRow>(key, value),
         Key::Quota(_) => row::<QuotaRow>(key, value),
         Key::QuotaRule(_) => row::<crate::tables::rows::QuotaRuleRow>(key, value),
+        Key::FormerPolicy(_) => row::<crate::tables::rows::FormerPolicyRow>(key, value),
         Key::Volume(_) => row::<crate::tables::rows::VolumeRow>(key, value),
         Key::Charge(_) => row::<crate::tables::rows::ChargeRow>(key, value),
         Key::Uncounted(_) => row::<UncountedRow>(key, value),

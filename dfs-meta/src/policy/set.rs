@@ -7,7 +7,8 @@ use crate::{
         count, defaults,
     },
     tables::{
-        rows::{InodeRow, PolicyRow, QuotaRow},
+        level::{self, Level},
+        rows::{ColdRow, FormerPolicyRow, InodeRow, PolicyRow, QuotaRow},
         txn::{Rows, Txn},
     },
 };
@@ -76,10 +77,43 @@ pub fn settle(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     shift.book(txn, Growth::Counted)
 }
 
-/// Deletes the policy of a deleted directory.
+/// Deletes the policy of a deleted directory, and saves it for an undo.
 pub fn forget(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
-    if txn.has::<PolicyRow>(directory)? {
+    if let Some(PolicyRow { copies }) = txn.row(directory)? {
         txn.delete::<PolicyRow>(directory);
+        if level::has(txn, Level::RETURNING_POLICIES)? {
+            txn.put(directory, &FormerPolicyRow(copies));
+        }
+    }
+    Ok(())
+}
+
+/// Gives a restored, still empty directory the copies and the cold rule of its `source`. The caller writes its row.
+///
+/// An exclusion from snapshots does not return, so that the restored files have a past again.
+pub fn restore(
+    txn: &mut Txn<'_>,
+    source: InodeId,
+    (inode, row): (InodeId, &mut InodeRow),
+) -> Result<(), FsError> {
+    if !level::has(txn, Level::RETURNING_POLICIES)? {
+        return Ok(());
+    }
+    let present = txn.row::<PolicyRow>(source)?.map(|own| own.copies);
+    let former = txn.row::<FormerPolicyRow>(source)?.map(|own| own.0);
+    if let Some(copies) = present.or(former) {
+        txn.put(inode, &PolicyRow { copies });
+        row.policy = Some(copies);
+    }
+    // The rule moves instead of doubling, because their number is bounded.
+    let is_removed = txn
+        .row::<InodeRow>(source)?
+        .is_none_or(|row| row.links == 0);
+    if let Some(mut cold) = txn.row::<ColdRow>(())?.filter(|_| is_removed)
+        && let Some(rule) = cold.rules.remove(&source)
+    {
+        cold.rules.insert(inode, rule);
+        txn.put((), &cold);
     }
     Ok(())
 }

@@ -164,6 +164,8 @@ pub enum Key<'a> {
     Uncounted(InodeId),
     /// `P directory`: the policy of a directory.
     Policy(InodeId),
+    /// `p directory`: the last policy of a deleted directory.
+    FormerPolicy(InodeId),
     /// `J block`: a block that may have more replicas than its files require.
     Ample(BlockId),
     /// `V identity`: an identity.
@@ -396,6 +398,7 @@ impl Key<'_> {
             Key::Charge(inode) => of(b'w').u64(inode.0),
             Key::Uncounted(inode) => of(b'Z').u64(inode.0),
             Key::Policy(directory) => of(b'P').u64(directory.0),
+            Key::FormerPolicy(directory) => of(b'p').u64(directory.0),
             Key::Ample(block) => of(b'J').u64(block.0),
             Key::Identity(identity) => of(b'V').u64(identity.0),
             Key::Event(number) => of(b'e').u64(number),
@@ -468,6 +471,7 @@ impl Key<'_> {
             b'w' => parts.u64().map(|inode| Key::Charge(InodeId(inode))),
             b'Z' => parts.u64().map(|inode| Key::Uncounted(InodeId(inode))),
             b'P' => parts.u64().map(|inode| Key::Policy(InodeId(inode))),
+            b'p' => parts.u64().map(|inode| Key::FormerPolicy(InodeId(inode))),
             b'J' => parts.u64().map(|block| Key::Ample(BlockId(block))),
             b'V' => parts.u64().map(|id| Key::Identity(IdentityId(id))),
             b'e' => parts.u64().map(Key::Event),

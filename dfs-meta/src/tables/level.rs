@@ -42,6 +42,8 @@ impl Level {
     pub const FOLLOWING: Level = Level(14);
     /// Volumes have owners.
     pub const VOLUMES: Level = Level(15);
+    /// A directory's policies return with an undo.
+    pub const RETURNING_POLICIES: Level = Level(15);
     /// The level of this build.
     pub const LATEST: Level = Level(15);
 }

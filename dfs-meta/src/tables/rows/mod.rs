@@ -47,7 +47,9 @@ pub use machines::{
     Absence, EventRow, Fact, FactsRow, MachinesRow, MountRecord, StoredToken, UpkeepRow,
 };
 pub use minion::MinionRow;
-pub use quota::{ChargeRow, Counted, PolicyRow, QuotaRow, QuotaRuleRow, UncountedRow};
+pub use quota::{
+    ChargeRow, Counted, FormerPolicyRow, PolicyRow, QuotaRow, QuotaRuleRow, UncountedRow,
+};
 pub use reply::{ProgressRow, Remembered, ReplyRow};
 pub use scattered::{ScatteredRow, Stretch, UnmarkedRow};
 pub use session::{AbandonedRow, OpenRow, SessionRow};

@@ -68,6 +68,12 @@ pub struct PolicyRow {
 
 row!(PolicyRow, "policy", directory: InodeId => Key::Policy(directory));
 
+/// The last policy of a deleted directory, for an undo. The row lasts while a snapshot has the directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FormerPolicyRow(pub Copies);
+
+row!(FormerPolicyRow, "former policy", directory: InodeId => Key::FormerPolicy(directory));
+
 /// A propagation cursor: of quota and policy over a directory's entries, or of policy over a file's
 /// blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use crate::tables::{
     key::{Class, EndingId, Key, KeyRange},
     row::{self, Row},
     rows::{
-        BoundedRow, Claim, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, HistoryRow, IndexRow,
-        InodeRow, LinkRow, Moment, QuotaRuleRow, TrashRow, UseRow, VolumeRow,
+        BoundedRow, Claim, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, FormerPolicyRow,
+        HistoryRow, IndexRow, InodeRow, LinkRow, Moment, QuotaRuleRow, TrashRow, UseRow, VolumeRow,
     },
     txn::{
         merge,
@@ -270,17 +270,19 @@ impl<'v> Txn<'v> {
         Ok(extent)
     }
 
-    /// Deletes the quota rule and the volume of a directory that neither the present nor a snapshot has.
+    /// Deletes the quota rule, the former policy and the volume of a directory that neither the present nor a snapshot has.
     pub fn expire_rules(&mut self, inode: InodeId) -> Result<(), Damage> {
-        let (has_rule, is_volume) = (
+        let (has_rule, had_policy, is_volume) = (
             self.has::<QuotaRuleRow>(inode)?,
+            self.has::<FormerPolicyRow>(inode)?,
             self.has::<VolumeRow>(inode)?,
         );
-        if (has_rule || is_volume)
+        if (has_rule || had_policy || is_volume)
             && self.row::<InodeRow>(inode)?.is_none_or(|row| row.is_gone())
             && !self.any(Key::Inode(inode).bytes().own_versions().prefix())?
         {
             has_rule.then(|| self.delete::<QuotaRuleRow>(inode));
+            had_policy.then(|| self.delete::<FormerPolicyRow>(inode));
             is_volume.then(|| self.delete::<VolumeRow>(inode));
         }
         Ok(())

@@ -48,6 +48,18 @@ fn an_undo_restores_quotas_and_defaults() {
 }
 
 #[test]
+fn an_undo_restores_policies_and_a_copy_takes_those_of_its_place() {
+    check(
+        "mkdir -p home/precious/inner/scratch; dfs policy set home/precious --copies 2 --cold never
+        dfs policy set home/precious/inner/scratch --copies 1; seq 100000 > home/precious/inner/f
+        rules() { dfs policy list | grep home/ | tr -s ' ' | sort; }; settle() { while dfs policy list --json | grep -q '\"propagating\": true'; do sleep 0.1; done; }
+        settle; before=$(rules); dfs snapshot create; rm -r home; dfs undo home; settle; [ \"$(rules)\" = \"$before\" ]
+        says '\"copies\": 2' dfs policy show home/precious/inner/f --json
+        dfs clone home twin; [ -z \"$(dfs policy list | grep twin)\" ]",
+    );
+}
+
+#[test]
 fn extended_attributes_count_in_a_quota() {
     check(
         "tag() ( set +x; setfattr -n user.$1 -v $(printf %060250d 1) $2 )

@@ -47,6 +47,16 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_rollback_keeps_the_policy_of_a_subdirectory() {
+        let (_machines, a) = volume("");
+        a.ok(&format!(
+            "mkdir -p {DB}/data/precious; dfs snapshot create good; mkdir {DB}/later
+            for one in data/precious later; do dfs policy set {DB}/$one --copies 1; done
+            dfs volumes restore db --at good; dfs policy list | grep volumes/db/data/precious$"
+        ));
+    }
+
+    #[test]
     fn a_full_volume_raises_an_alarm_whose_remedy_ends_it() {
         let (_machines, a) = volume(r#""size": "4MiB""#);
         a.ok(&format!(
