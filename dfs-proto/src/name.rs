@@ -18,6 +18,27 @@ pub const DRAFT_PREFIX: &str = ".dfs-draft-";
 /// The endings of the files that SQLite keeps beside a database.
 pub const LOGS: [&[u8]; 3] = [b"-wal", b"-shm", b"-journal"];
 
+/// The names that reveal a directory whose whole tree is one database. One group of names suffices.
+/// A file of another moment can roll such a database back, or damage it.
+///
+/// A group begins with a name that its program never replaces, if it has one.
+pub const DATABASE_MARKS: [&[&str]; 7] = [
+    // git, also a bare repository
+    &["objects", "HEAD", "refs"],
+    // PostgreSQL
+    &["PG_VERSION", "global"],
+    // LevelDB, RocksDB and Pebble
+    &["LOCK", "CURRENT"],
+    // MySQL and MariaDB
+    &["ibdata1"],
+    // MongoDB
+    &["WiredTiger"],
+    // Redis
+    &["appendonly.aof.manifest"],
+    // Mercurial
+    &["00changelog.i", "requires"],
+];
+
 /// The name of a directory entry: 1 to 255 bytes, without `/` and NUL, neither `.` nor `..`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Box<[u8]>);

@@ -12,8 +12,8 @@ pub(crate) struct Undo {
 
     /// Restore all removals from this time on: 13:20, "2026-12-24 18:00" or 2h
     ///
-    /// This includes journals and other files that programs have removed on purpose. Their return can
-    /// damage a database or a repository, so look at --dry-run first.
+    /// This includes files that programs have removed on purpose, so look at --dry-run first. The old
+    /// files of git and of common databases are skipped, because they would damage the newer state.
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
 

@@ -206,7 +206,7 @@ impl Outcome<'_> {
         let all = format!("dfs undo {} --since '{since}'", self.target.word);
         print(
             out,
-            format!("`{all}` restores all, even journals; try it with --dry-run first"),
+            format!("`{all}` restores all; try it with --dry-run first"),
         )
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A journal beside another state of its database rolls that back, and so does a ref in another state of its repository.
 
-use dfs_proto::name::LOGS;
+use dfs_proto::name::{DATABASE_MARKS, LOGS};
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
@@ -15,9 +15,14 @@ use std::{
 /// All paths are relative to the folder of conflicts, and to the `home` that it repeats. The files of `batch` return together.
 pub(super) fn would_mix(file: &Path, batch: &BTreeSet<&Path>, folder: &Path, home: &Path) -> bool {
     let has = |top: &Path, file: &Path| top.join(file).symlink_metadata().is_ok();
-    if let Some(repository) = file.ancestors().find(|one| one.ends_with(".git")) {
-        // An object's name is its checksum, so it fits every state.
-        return has(home, repository) && !file.starts_with(repository.join("objects"));
+    let is_database = |top: &&Path| {
+        let has_all = |marks: &&[&str]| marks.iter().all(|mark| has(top, Path::new(mark)));
+        top.ends_with(".git") && top.exists() || DATABASE_MARKS.iter().any(has_all)
+    };
+    let place = home.join(file);
+    if let Some(top) = place.ancestors().skip(1).find(is_database) {
+        // The name of a git object is its checksum, so it fits every state.
+        return !place.starts_with(top.join("objects"));
     }
     let name = file.as_os_str().as_bytes();
     let database = (LOGS.iter().find_map(|end| name.strip_suffix(*end))).unwrap_or(name);
@@ -46,6 +51,25 @@ mod tests {
             ("db db-shm db-wal", "other", "db db-shm db-wal", ""),
             ("db my-journal", "db", "db my-journal", ""),
             ("r/.git/HEAD", "", "r/.git/HEAD", ""),
+            (
+                "r/refs/a r/objects/b",
+                "r/HEAD r/refs/c r/objects/d",
+                "r/refs/a r/objects/b",
+                "r/refs/a",
+            ),
+            (
+                "pg_wal/01",
+                "PG_VERSION global/pg_control",
+                "pg_wal/01",
+                "pg_wal/01",
+            ),
+            ("l/7.log x", "l/CURRENT l/LOCK", "l/7.log x", "l/7.log"),
+            (
+                "l/7.log l/CURRENT l/LOCK",
+                "",
+                "l/7.log l/CURRENT l/LOCK",
+                "",
+            ),
             (
                 "r/.git/HEAD r/.git/objects/a r/x",
                 "r/.git/index",

@@ -1,7 +1,7 @@
 //! The directory that receives restored names.
 
 use crate::{
-    history::{sight::Sight, tree},
+    history::tree,
     tables::{
         damage::Damage,
         past::Past,
@@ -12,7 +12,6 @@ use crate::{
 use dfs_proto::{
     id::InodeId,
     name::{LOGS, Name},
-    service::{UndoRequest, UndoScope},
     time::Timestamp,
 };
 
@@ -51,32 +50,6 @@ pub(super) fn has_newer_log(
         }
     }
     Ok(false)
-}
-
-/// Whether `--since` has found a log whose database has outlived it, and which the user has not named.
-/// The log would roll that database back.
-pub(super) fn is_stale_log(
-    past: &Past<'_, impl Rows>,
-    sight: &Sight,
-    request: &UndoRequest,
-    (directory, name): (InodeId, &Name),
-    log: InodeId,
-) -> Result<bool, Damage> {
-    let stem = LOGS
-        .iter()
-        .find_map(|end| name.as_bytes().strip_suffix(*end));
-    let is_swept =
-        matches!(request.scope, UndoScope::Since(_)) && request.subject.name.as_ref() != Some(name);
-    let Some(database) = stem
-        .filter(|_| is_swept)
-        .and_then(|stem| Name::new(stem).ok())
-    else {
-        return Ok(false);
-    };
-    Ok(match past.row::<DirentRow>((directory, &database))? {
-        Some(entry) => sight.latest(past.read, entry.inode)? > sight.latest(past.read, log)?,
-        None => false,
-    })
 }
 
 /// A present directory as a target. It gets its mtime of `snapshot` back if the undo makes it whole.

@@ -4,8 +4,10 @@
 //! A repeated plan recognizes the names that have returned, which lets any leader continue an undo.
 
 mod aim;
+mod databases;
 mod home;
 mod names;
+mod notes;
 mod walk;
 
 pub use aim::aim;

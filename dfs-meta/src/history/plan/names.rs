@@ -2,7 +2,9 @@
 
 use super::{
     aim::{ONLY_REPLACED, RSYNC, SEARCH_SECONDS, is_caused},
-    home::{Home, has_newer_log, is_stale_log, present},
+    databases::Databases,
+    home::{Home, has_newer_log, present},
+    notes::{PATHS_MAX, note, shortened},
     walk::{Names, Visit, Walk},
 };
 use crate::{
@@ -26,7 +28,7 @@ use bytes::Bytes;
 use dfs_proto::{
     id::InodeId,
     name::{LOGS, Name},
-    service::{Listed, UndoNotes, UndoReport, UndoScope},
+    service::{UndoNotes, UndoReport, UndoScope},
     time::Timestamp,
 };
 use std::{collections::BTreeMap, ops::Range};
@@ -34,12 +36,8 @@ use std::{collections::BTreeMap, ops::Range};
 /// The steps for which a plan holds one view of the tables.
 const STEPS_MAX: usize = 512;
 
-/// The most paths in each list of the notes.
-const PATHS_MAX: usize = 10;
 /// The most bytes of the paths that a dry run lists.
 const DRY_BYTES_MAX: usize = 256 << 10;
-/// The longest path in the notes; the beginning of a longer one is cut.
-const PATH_BYTES_MAX: usize = 4096;
 /// The most files whose further names are awaited. Later ones return as separate files.
 const LINKS_MAX: usize = 1 << 20;
 
@@ -71,6 +69,7 @@ pub struct Plan {
     links: BTreeMap<InodeId, (InodeId, Option<InodeId>, u32)>,
     /// The last name that another file has taken, with its directory.
     taken: Option<(InodeId, Name)>,
+    databases: Databases,
     /// The newest removals of other commands.
     others: Vec<(Timestamp, Bytes)>,
     /// The bytes left for the paths of a dry run.
@@ -80,17 +79,6 @@ pub struct Plan {
     pub report: UndoReport,
     /// The unused ids for new inodes. A step needs at most one.
     pub ids: Range<u64>,
-}
-
-fn note(listed: &mut Listed, path: impl FnOnce() -> Bytes) {
-    listed.count += 1;
-    if listed.paths.len() < PATHS_MAX {
-        listed.paths.push(shortened(path()));
-    }
-}
-
-fn shortened(path: Bytes) -> Bytes {
-    path.slice(path.len().saturating_sub(PATH_BYTES_MAX)..)
 }
 
 impl Plan {
@@ -120,6 +108,7 @@ impl Plan {
             completes: completes || matches!(request.scope, UndoScope::Since(_)),
             links: BTreeMap::new(),
             taken: None,
+            databases: Databases::default(),
             others: Vec::new(),
             room: 0,
             notes: UndoNotes::default(),
@@ -443,6 +432,7 @@ impl Plan {
                 .map(|(heir, _)| heir),
         };
         let is_named = self.job.request.subject.name.is_some();
+        let (seen, aim) = ((&past, &self.sight), (&self.job.request, self.command));
         match there {
             Some((copy, row)) if tree::is_back(&row, &old) && (self.completes || !is_named) => {
                 (below.directory, below.is_new, below.quota) = (copy, false, row.quota);
@@ -453,7 +443,7 @@ impl Plan {
             }
             // A database and its log must come from one moment.
             None if !self.follows_taken(home.directory, name)
-                && !is_stale_log(&past, &self.sight, &self.job.request, entry, inode)?
+                && !self.databases.have_outlived(seen, aim, (entry, inode))?
                 && !has_newer_log(&past, home, entry.0, name)? => {}
             there => {
                 self.taken = there

@@ -58,6 +58,38 @@ fn since_restores_no_journal_that_its_database_has_outlived() {
 }
 
 #[test]
+fn since_rolls_back_no_repository_and_no_database_of_several_files() {
+    for removed in ["home/note", "home"] {
+        let cluster = Cluster::without_snapshots();
+        run(
+            &cluster,
+            &format!(
+                r#"mkdir -p home/level home/pg/{{global,pg_wal}}; echo note > home/note; git init -q --template= -b main home/repo
+                commit() {{ git -C home/repo -c user.name=a -c user.email=a@b commit -q --allow-empty -m $1; }}
+                touch home/level/{{LOCK,CURRENT,3.log}} home/pg/{{PG_VERSION,backup_label,pg_wal/1}}
+                commit old; dfs snapshot create; commit new; git -C home/repo pack-refs --all
+                apart rm home/level/3.log home/pg/{{backup_label,pg_wal/1}}; touch home/level/4.log home/pg/pg_wal/2
+                dfs snapshot create; rm -r {removed}; dfs undo . --since 1h || true
+                says note cat home/note; says new git -C home/repo log --format=%s; git -C home/repo fsck
+                [ "$(find home/level home/pg -type f -printf '%f\n' | LC_ALL=C sort | xargs)" = '2 4.log CURRENT LOCK PG_VERSION' ]"#
+            ),
+        );
+        cluster.end();
+    }
+}
+
+#[test]
+fn since_mixes_no_emptied_database_into_its_successor_and_restores_a_named_file() {
+    let cluster = Cluster::without_snapshots();
+    run(
+        &cluster,
+        r#"mkdir level; touch level/{LOCK,CURRENT,3.log}; dfs snapshot create; rm level/*; touch level/{LOCK,CURRENT}
+        fails level/3.log dfs undo . --since 1h; [ ! -e level/3.log ]; dfs undo level/3.log --since 1h; [ -e level/3.log ]"#,
+    );
+    cluster.end();
+}
+
+#[test]
 fn a_database_and_its_log_never_return_from_different_moments() {
     let cluster = Cluster::without_snapshots();
     run(
