@@ -316,12 +316,14 @@ impl Sight {
         directory: InodeId,
         file: (u32, InodeId),
     ) -> Result<bool, Damage> {
-        if self.granting(read, file, User::WRITE)?.is_some() {
+        let is_own = |row: &InodeRow| self.user.as_ref().is_none_or(|user| user.uid == row.uid);
+        // A symbolic link has mode 777, although nobody can change it.
+        let row = self.granting(read, file, User::WRITE)?;
+        if row.is_some_and(|row| row.kind != FileKind::Symlink || is_own(&row)) {
             return Ok(true);
         }
         let directory = (self.latest(read, directory)?, directory);
         let row = self.granting(read, directory, User::WRITE | User::SEARCH)?;
-        let is_own = |row: &InodeRow| self.user.as_ref().is_none_or(|user| user.uid == row.uid);
         Ok(row.is_some_and(|row| row.mode & STICKY == 0 || is_own(&row)))
     }
 

@@ -139,6 +139,32 @@ mod as_root {
     }
 
     #[test]
+    fn no_way_into_the_past_opens_a_withdrawn_version_even_after_an_earlier_read() {
+        run(
+            r#"install -d -o 1001 www; install -d -o 1003 mine; echo SECRET | tee www/{removed,edited} > www/replaced
+            ln -s SECRET www/link; chown -h 1001 www/*; dfs snapshot create s; mkdir $top/old
+            dfs mount --at s $top/old --master unix:$top/data/master/socket; trap "cd $top; dfs umount old; dfs down mnt --data data" EXIT
+            for past in $top/old .snapshot/s; do as 1003 cat $past/www/{removed,edited,replaced}; done
+            rm www/{removed,link}; echo public > www/edited; sed -i s/SECRET/public/ www/replaced; sync www www/*
+            for past in $top/old .snapshot/s; do
+                for name in removed edited replaced; do
+                    says SECRET as 1001 cat $past/www/$name; fails denied as 1003 cat $past/www/$name
+                done
+                says SECRET as 1001 readlink $past/www/link; fails denied as 1003 readlink -v $past/www/link
+            done
+            for name in removed edited replaced link; do
+                for way in "clone www/$name mine/$name --at s" "undo www/$name --as copy" "undo www/$name --at s --as copy"; do
+                    fails '' as 1003 dfs $way
+                done
+            done
+            fails '' as 1003 dfs undo www --since 1h; [ -z "$(ls -A mine)" ]; [ "$(ls -A www | xargs)" = 'edited replaced' ]
+            says removed as 1003 dfs history www; [[ $out != *'(rm)'* ]]; says '(rm)' as 1001 dfs history www
+            says edited as 1003 dfs diff www --from s; [[ $out != *SECRET* ]]
+            as 1001 dfs undo www/removed; says SECRET cat www/removed"#,
+        );
+    }
+
+    #[test]
     fn snapshot_mount_diff_and_clone_withhold_what_an_undo_withholds() {
         run(
             r#"install -d -o 12 mine; install -d -m 700 private; mkdir private/work mine/{theirs,replaced}

@@ -116,6 +116,7 @@ impl Oracle<'_> {
         let is_guarded = directory.attr.mode & 0o1000 != 0 && directory.attr.uid != self.user.uid;
         (self.present.values()).any(|seen| seen.attr.inode == file.attr.inode)
             || self.has(file, User::WRITE)
+                && (file.attr.kind != FileKind::Symlink || file.attr.uid == self.user.uid)
             || self.has(directory, User::WRITE | User::SEARCH) && !is_guarded
     }
 }
