@@ -26,9 +26,10 @@ pub fn log(daemon: &str) -> String {
     format!("`sudo journalctl -u dfs-{daemon}` (or log/ in the data folder of `dfs up`)")
 }
 
-/// Precedes a remedy that gives up minions or files, while the minions of `hosts` may not know the master's address.
+/// Replaces a remedy that gives up minions or files, while the minions of `hosts` may not know the master's address.
 pub fn redirect(hosts: &str) -> String {
     format!(
-        "Before you remove anything: if this recovered master has a new address, set it as `master` in /etc/dfs/minion.toml on {hosts}, and restart dfs-minion there."
+        "Remove nothing yet: this recovered master has not heard from {hosts}. If it has a new address, set that as `master` in /etc/dfs/minion.toml there, and run {}. For a machine that is lost, follow \"After a recovery\" in the guide to recovery.",
+        restart("minion")
     )
 }

@@ -32,7 +32,7 @@ pub(crate) fn may_hide_losses(leader: &Leader) -> bool {
     are_pending || recent_epoch(leader).is_some() && lacks_report()
 }
 
-/// Puts the harmless remedy first, if a minion has never reached this recently recovered master.
+/// Withholds the destructive remedies, if a minion has never reached this recently recovered master.
 pub(crate) fn qualify(leader: &Leader, mut alarms: Vec<Alarm>) -> Vec<Alarm> {
     if recent_epoch(leader).is_none() {
         return alarms;
@@ -51,7 +51,7 @@ pub(crate) fn qualify(leader: &Leader, mut alarms: Vec<Alarm>) -> Vec<Alarm> {
     };
     for alarm in &mut alarms {
         if DESTRUCTIVE.contains(&&*alarm.label.kind) {
-            alarm.remedy = format!("{} {}", advice::redirect(&hosts), alarm.remedy);
+            alarm.remedy = advice::redirect(&hosts);
         }
     }
     alarms

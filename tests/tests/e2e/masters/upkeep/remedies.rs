@@ -106,8 +106,8 @@ mod waiting_as_root {
         obey(&d, kind::IDENTITIES_UNCONFIRMED, "confirm");
         let remedy = |kind| await_kind(&d, kind, true).unwrap()["remedy"].to_string();
         for remedy in [kind::MINION_DEAD, kind::BLOCKS_UNREADABLE].map(remedy) {
-            assert!(remedy.starts_with("\"Before you remove"), "{remedy}");
-            assert!(remedy.contains("minion.toml on a, b, c,"), "{remedy}");
+            assert!(remedy.contains("not heard from a, b, c."), "{remedy}");
+            assert!(!remedy.contains("sudo dfs "), "{remedy}");
         }
         d.fails("dfs minion remove 1", "--lose-blocks");
         for one in [&a, &b, &c] {
