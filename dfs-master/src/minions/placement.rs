@@ -22,9 +22,11 @@ pub struct Candidate {
 /// Resolves the copy settings for a cluster of `minions`. The defaults are 3 wanted and 2 required.
 /// Wanted copies are capped by the minion count, and required copies by the wanted ones.
 pub fn copies(setting: Option<u32>, least: Option<u32>, minions: usize) -> Copies {
+    // These are the settings of two servers. With a third, a write finds two although one is down.
+    let has_outgrown_pair = (setting, least) == (Some(2), Some(1)) && minions > 2;
     let asked = Copies {
         wanted: setting.unwrap_or(3),
-        least: least.unwrap_or(2),
+        least: least.filter(|_| !has_outgrown_pair).unwrap_or(2),
     };
     asked.on(minions)
 }
@@ -260,5 +262,12 @@ mod tests {
         assert_eq!(of(Some(1), None, 9), (1, 1));
         assert_eq!(of(Some(4), Some(3), 9), (4, 3));
         assert_eq!(of(Some(3), Some(3), 2), (2, 2));
+    }
+
+    #[test]
+    fn a_pair_accepts_one_copy_only_until_a_third_minion_joins() {
+        let least = |minions| copies(Some(2), Some(1), minions).least;
+        assert_eq!([2, 3, 9].map(least), [1, 2, 2]);
+        assert_eq!(copies(None, Some(1), 3).least, 1);
     }
 }
