@@ -55,10 +55,14 @@ impl Sessions {
         self.drain_or_fail(|_, _| true).await
     }
 
-    /// Like [`Sessions::drain_all`], for the sessions of these identities.
+    /// Like [`Sessions::drain_all`], for the sessions of identities that are about to be cut off.
+    /// They also flush their open files, which a drain leaves alone.
     pub(crate) async fn drain_owned(&self, owners: &[IdentityId]) -> Result<(), FsError> {
-        self.drain_or_fail(|_, row| row.owner.is_some_and(|owner| owners.contains(&owner)))
-            .await
+        let is_owned = |row: &SessionRow| row.owner.is_some_and(|owner| owners.contains(&owner));
+        self.drain_or_fail(|_, row| is_owned(row)).await?;
+        let mut rows = self.reader.sessions(SessionId(0), usize::MAX)?;
+        rows.retain(|(_, row)| is_owned(row));
+        self.require_sent(&self.ask_all(&rows, &Event::ForgetAll).await)
     }
 
     /// Like [`Sessions::drain_all`], for the session that may be creating `inode`.
@@ -132,7 +136,11 @@ impl Sessions {
         &self,
         chosen: impl Fn(SessionId, &SessionRow) -> bool,
     ) -> Result<(), FsError> {
-        let Some(&session) = self.drain(chosen, false).await?.stalled.first() else {
+        self.require_sent(&self.drain(chosen, false).await?)
+    }
+
+    fn require_sent(&self, undrained: &Undrained) -> Result<(), FsError> {
+        let Some(&session) = undrained.stalled.first() else {
             return Ok(());
         };
         let host = self.reader.session(session)?.map(|row| row.host);
@@ -150,25 +158,29 @@ impl Sessions {
     ) -> Result<Undrained, FsError> {
         let mut rows = self.reader.sessions(SessionId(0), usize::MAX)?;
         rows.retain(|(session, row)| row.ids.is_some() && chosen(*session, row));
+        Ok(self.ask_all(&rows, &Event::Drain { release }).await)
+    }
+
+    async fn ask_all(&self, rows: &[(SessionId, SessionRow)], event: &Event) -> Undrained {
         let within = self.timing().recall_awaited();
         let drains = rows
             .iter()
-            .map(|(session, _)| timeout(within, self.drain_one(*session, release)));
+            .map(|(session, _)| timeout(within, self.ask_one(*session, event)));
         let mut undrained = Undrained::default();
-        for (heard, (session, _)) in join_all(drains).await.into_iter().zip(&rows) {
+        for (heard, (session, _)) in join_all(drains).await.into_iter().zip(rows) {
             match heard {
                 Ok(Some(Heard::Yes)) => {}
                 Ok(Some(_)) => undrained.silent.push(*session),
                 Ok(None) | Err(_) => undrained.stalled.push(*session),
             }
         }
-        Ok(undrained)
+        undrained
     }
 
-    /// Returns the final answer to [`Event::Drain`], or `None` if the session keeps stalling.
-    async fn drain_one(&self, session: SessionId, release: bool) -> Option<Heard> {
+    /// Returns the final answer to an event, or `None` if the session keeps stalling.
+    async fn ask_one(&self, session: SessionId, event: &Event) -> Option<Heard> {
         for _ in 0..STALLS_MAX {
-            let (since, event) = (self.now(), Event::Drain { release });
+            let (since, event) = (self.now(), event.clone());
             let Some(number) = self.table.lock().send_event(session, event) else {
                 return Some(Heard::Yes);
             };

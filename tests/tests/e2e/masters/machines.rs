@@ -106,6 +106,25 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_retired_mount_first_flushes_its_open_files() {
+        let (_machines, [a, b]) = Machines::named(["a", "b"]);
+        one_master(&[&a]);
+        b.ok(&a.ok("dfs invite client"));
+        a.ok("head -c 8192 /dev/zero > mnt/dfs/mapped; chmod 666 mnt/dfs/mapped");
+        // The kernel leaves a mapped page dirty for 30 s, so no timer of the mount sends it.
+        let program = b.start(
+            r#"python3 -c 'import mmap, os
+pages = mmap.mmap(os.open("mnt/dfs/mapped", os.O_RDWR), 8192); pages[:4] = b"kept"
+os.mkfifo("end"); open("end")'"#,
+        );
+        b.until("test -p end");
+        a.ok("dfs machine retire b");
+        assert_eq!(a.ok("head -c 4 mnt/dfs/mapped"), "kept");
+        b.ok(": > end");
+        drop(program);
+    }
+
+    #[test]
     fn a_reinstalled_machine_gives_up_no_last_copy() {
         let (_machines, [a, b]) = Machines::named(["a", "b"]);
         one_master(&[&a, &b]);
