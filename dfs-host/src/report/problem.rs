@@ -270,6 +270,10 @@ problems! {
         ),
         format!("On the minions, check the free space with `df -h`, and see {}.", advice::log("minion")),
     );
+    StandbyBehind STANDBY_BEHIND "standby_behind" {} => say(
+        "No minion has a current copy of the master's log: the loss of its disk would lose synced changes.",
+        format!("Start any silent minion with {}. If none is, check the minions' disks with `sudo dmesg` there.", advice::start("minion")),
+    );
     StandbyNewer STANDBY_NEWER "standby_newer" { minion: MinionId } => say(
         format!("The standby copy of minion {minion} has changes that this master lacks."),
         format!(

@@ -36,6 +36,8 @@ pub(super) struct Health<'a> {
     pub(super) reserve: (u64, u64),
     /// The number of missing standby copies.
     pub(super) missing_standbys: usize,
+    /// No standby copy has the last synced change.
+    pub(super) is_standby_behind: bool,
     /// No minion of another machine has confirmed this master.
     pub(super) unconfirmed: bool,
     /// Minions whose standby copy has changes that the last recovery omitted.
@@ -66,6 +68,9 @@ fn of_master(health: &Health<'_>, found: &mut Vec<Problem>) {
     }
     if number > health.away.len() {
         found.push(Problem::StandbysMissing { number });
+    }
+    if health.is_standby_behind {
+        found.push(Problem::StandbyBehind {});
     }
     if let Some(why) = health.checkpoint_failure.clone() {
         found.push(Problem::CheckpointFailed { why });
@@ -245,6 +250,7 @@ mod tests {
             is_group: false,
             reserve: (0, 10),
             missing_standbys: 2,
+            is_standby_behind: false,
             unconfirmed: true,
             preserved: vec![MinionId(2)],
             unwritable: 1,

@@ -9,6 +9,7 @@ use crate::{
     minions::{Wish, choose},
     sessions::{Footprint, OnFullDisk, ReadLease, Target, Unlocking, footprint},
     space::LAST_BLOCK_BYTES,
+    standby::StandbyState,
 };
 use dfs_meta::{
     command::{Act, Grant, Outcome},
@@ -110,7 +111,7 @@ impl Leader {
         }
         let writable = footprint.write_lease_on(new);
         let (closed, ends) = (footprint.closes.to_vec(), footprint.ends_session);
-        let resets = is_reset(&change);
+        let (resets, syncs) = (is_reset(&change), StandbyState::must_cover(&change));
         let act = Act::Change {
             ticket,
             change,
@@ -153,12 +154,12 @@ impl Leader {
         }
         // The reply cache gives a repeated open the file's present state.
         let is_present = matches!(answer, Changed::Opened(_));
-        self.reply(
-            if is_present { entry } else { index },
-            leased,
-            writes,
-            answer,
-        )
+        let index = if is_present { entry } else { index };
+        let reply = self.reply(index, leased, writes, answer);
+        if syncs {
+            self.standby.cover(entry).await;
+        }
+        reply
     }
 
     /// Answers a change that only syncs the log, if the log is a group's: all that it has applied is synced (M5).

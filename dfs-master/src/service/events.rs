@@ -68,7 +68,7 @@ impl MasterService {
             .ok_or_else(ended)?;
         Ok(Events {
             last: batch.last,
-            synced_index: leader.positions.position(leader.host.group.durable()),
+            synced_index: leader.positions.position(leader.standby.durable()),
             now: leader.proposer.now(),
             events: batch.events,
         })

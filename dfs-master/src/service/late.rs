@@ -79,6 +79,8 @@ impl Leader {
             // An earlier request may have been applied without a sync.
             None => _ = self.act(Act::Fix(Vec::new())).await?,
         }
+        // The mount discards its journal after this reply.
+        self.standby.cover(self.host.group.durable()).await;
         let view = self.reader.view_tables();
         if !late::undelivered(&view, late)?.is_empty() {
             return Err(FsError::Unavailable(

@@ -285,6 +285,7 @@ impl AdminService {
             is_group: leader.host.group.has_several_voters(),
             reserve,
             missing_standbys,
+            is_standby_behind: leader.standby.is_behind(),
             unconfirmed: leader.standby.is_unconfirmed(),
             preserved,
             unwritable,

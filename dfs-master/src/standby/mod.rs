@@ -1,5 +1,6 @@
 //! Standby copies of the log, backups, and the detection of a master that is outdated.
 
+mod cover;
 mod inquiry;
 mod outdated;
 mod outgoing;

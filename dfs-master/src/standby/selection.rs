@@ -224,6 +224,32 @@ impl Standbys {
         }
     }
 
+    /// The last index that a standby has of this `epoch`'s log, or `None` if no copy is expected.
+    ///
+    /// A copy on the master's machine counts only if no other machine has one.
+    pub fn covered(&self, all: &[StandbyCandidate], epoch: u64, now: Duration) -> Option<u64> {
+        let chosen = all.iter().filter(|one| self.is_chosen(one.minion));
+        let copies = chosen.filter_map(|one| {
+            let have = self.have(one.minion).filter(|have| is_whole(have))?;
+            Some((
+                !one.is_beside_master,
+                if have.epoch == epoch { have.index } else { 0 },
+            ))
+        });
+        // Existing standbys poll soon after the master starts.
+        let is_awaited = |one: &StandbyCandidate| !self.known.contains_key(&one.minion);
+        let is_early = now < self.since + STARTUP_WAIT && all.iter().any(is_awaited);
+        copies
+            .max()
+            .map(|(_, index)| index)
+            .or(is_early.then_some(0))
+    }
+
+    /// Whether a minion has a copy from before this master's start, and may simply continue it.
+    pub fn resumes(&self, minion: MinionId, now: Duration) -> bool {
+        now < self.since + STARTUP_WAIT && self.have(minion).is_some_and(is_whole)
+    }
+
     /// Returns the oldest log segment that a standby may still need.
     pub fn hold(&self, now: Duration) -> u32 {
         if now < self.since + GRACE && self.chosen.len() < STANDBYS {
@@ -446,6 +472,26 @@ mod tests {
         assert_eq!(standbys.missing(3, at(80)), 0);
         assert_eq!(standbys.missing(3, at(100)), 2);
         assert_eq!(standbys.missing(1, at(100)), 1);
+    }
+
+    #[test]
+    fn only_a_whole_copy_of_this_epoch_covers_a_sync_and_a_distant_one_comes_first() {
+        let all = [(1, "master"), (2, "b")]
+            .map(|(minion, host)| candidate(minion, host, Liveness::Alive));
+        let mut standbys = Standbys::of(at(0));
+        assert_eq!(
+            standbys.covered(&all, 5, at(1)),
+            Some(0),
+            "nobody has polled"
+        );
+        assert_eq!(standbys.covered(&all, 5, at(3)), None);
+        standbys.hear(MinionId(1), kept(5, 100), at(3));
+        standbys.hear(MinionId(2), None, at(3));
+        standbys.choose(&all, at(3));
+        assert_eq!(standbys.covered(&all, 5, at(3)), Some(100));
+        standbys.hear(MinionId(2), kept(5, 90), at(3));
+        assert_eq!(standbys.covered(&all, 5, at(3)), Some(90));
+        assert_eq!(standbys.covered(&all, 6, at(3)), Some(0));
     }
 
     #[test]

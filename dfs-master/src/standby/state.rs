@@ -25,6 +25,13 @@ use tokio::{
 /// Maximum wait for a standby minion to catch up.
 const STANDBY_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The first and the last index that were acknowledged as synced without a standby copy.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Uncovered {
+    pub(super) first: u64,
+    pub(super) last: u64,
+}
+
 /// The progress of the standby copies of the log.
 pub struct StandbyState {
     pub(crate) leadership: Arc<Leadership>,
@@ -38,6 +45,10 @@ pub struct StandbyState {
     pub(super) beginning: tokio::sync::Mutex<()>,
     /// Notified when a standby minion reports its position.
     pub progress: Notify,
+    /// The syncs that have not waited for a standby copy.
+    pub(super) uncovered: Mutex<Uncovered>,
+    /// The last index at the start of this leader.
+    pub(super) first_index: u64,
     /// Set when a standby minion shows that this master is outdated and must stop.
     pub outdated: watch::Sender<Option<Outdated>>,
     /// Set once a minion of another machine has confirmed this master, or if there is none.
@@ -60,6 +71,8 @@ impl StandbyState {
             outgoing: Outgoing::of(minions.ids.epoch()),
             beginning: tokio::sync::Mutex::default(),
             progress: Notify::new(),
+            uncovered: Mutex::default(),
+            first_index: minions.reader.applied(),
             outdated: watch::Sender::new(None),
             // The first start after `recover --alone` has the administrator's word.
             confirmed: AtomicBool::new(

@@ -66,8 +66,13 @@ pub(crate) async fn keep(
         return Ok(StandbyReply::Nothing);
     }
     let (chosen, suffice) = {
+        let (all, now) = (standby.standby_candidates(), standby.now());
         let mut standbys = standby.holders.lock();
-        standbys.hear(minion, have, standby.now());
+        standbys.hear(minion, have, now);
+        // Each `fsync` after a restart waits for a standby, so this one must not wait for a tick.
+        if !is_replaced && !standbys.is_chosen(minion) && standbys.resumes(minion, now) {
+            standbys.choose(&all, now);
+        }
         (
             standbys.is_chosen(minion) && !is_replaced,
             standbys.suffice() || is_replaced,

@@ -19,7 +19,7 @@ const LEFT_MIN: u64 = 16 << 20;
 pub(crate) enum Taken {
     /// The data was processed.
     Here {
-        /// Whether more data may be available immediately.
+        /// Whether the copy has grown, so that the master should learn its new end at once.
         more: bool,
     },
     /// The reply has no new data.
@@ -238,9 +238,6 @@ impl Catalog {
     }
 }
 
-/// A log part of at least this size suggests that more is available immediately.
-const LOG_MORE: usize = 128 << 10;
-
 impl State {
     /// Returns the epoch of a later master that replaced the sender, if any. With `anew`, the
     /// sender's epoch is not recorded, because the stored copy belongs to another log.
@@ -266,9 +263,7 @@ impl State {
         };
         copy.receipt.latest = receipt;
         match copy.take_log(at, bytes) {
-            Ok(()) => Ok(Taken::Here {
-                more: bytes.len() >= LOG_MORE,
-            }),
+            Ok(()) => Ok(Taken::Here { more: true }),
             Err(Refused::Disk(why)) => Err(why),
             Err(Refused::Follows(why)) => {
                 tracing::info!("rebuilding the standby copy: {why}");

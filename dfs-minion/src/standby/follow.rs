@@ -1,7 +1,7 @@
 //! Polls the master for new log data and stores it in the standby copy.
 //!
-//! Every minion polls, but only standby minions receive data. Without a backlog, a minion polls at
-//! most ten times a second. Each reply batches the records logged since the previous one.
+//! Every minion polls, but only standby minions receive data. The next poll acknowledges a reply,
+//! and follows at once, because an `fsync` waits for it. Each reply batches the records synced meanwhile.
 
 use super::catalog::{Catalog, Taken};
 use crate::store::Store;
@@ -24,7 +24,7 @@ use tokio::{
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 /// The deadline of a poll whose reply keeps arriving; the longest that the wire carries.
 const DEADLINE: Duration = Duration::from_secs(600);
-/// Interval between polls, unless there is a backlog.
+/// Interval between polls that bring nothing.
 const PACE: Duration = Duration::from_millis(100);
 /// Interval between syncs.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +73,11 @@ impl Follower {
                 return std::future::pending().await;
             };
             let asked = Instant::now();
-            let taken = self.poll(&master).await;
+            let syncs = synced.elapsed() >= SYNC_INTERVAL;
+            if syncs {
+                synced = asked;
+            }
+            let taken = self.poll(&master, syncs).await;
             let was_full = std::mem::replace(&mut is_full, matches!(taken, Ok(Taken::NoRoom)));
             let pause = match taken {
                 Err(_) => RETRY,
@@ -100,11 +104,6 @@ impl Follower {
                     LATER
                 }
             };
-            if synced.elapsed() >= SYNC_INTERVAL {
-                // After a failure the copy is rebuilt.
-                let _ = on(&self.catalog, Catalog::sync).await;
-                synced = Instant::now();
-            }
             let rests = verifying.as_ref().is_none_or(JoinHandle::is_finished);
             if rests && verify_at <= Instant::now() {
                 let catalog = Arc::clone(&self.catalog);
@@ -114,7 +113,10 @@ impl Follower {
                 }));
                 verify_at = Instant::now() + period;
             }
-            sleep(pause).await;
+            // Even an empty sleep lasts until the timer's next millisecond.
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
         }
     }
 
@@ -123,9 +125,8 @@ impl Follower {
         master.ok().and_then(|master| master.clone())
     }
 
-    async fn poll(&self, master: &Master) -> Result<Taken, ()> {
-        let peer = [master.address.clone()];
-        let client = self.control.control(&peer).await.map_err(drop)?;
+    /// Reports the copy's end, and stores the reply. If it `syncs`, the report does not wait for that.
+    async fn poll(&self, master: &Master, syncs: bool) -> Result<Taken, ()> {
         let state = |catalog: &Catalog| Ok((catalog.kept(), catalog.receipt()));
         let (have, receipt) = on(&self.catalog, state).await?;
         let keep = StandbyRequest {
@@ -134,22 +135,15 @@ impl Follower {
             have,
             receipt,
         };
-        let progress = || self.control.progress(&peer, false);
-        let polling = unless_silent(SILENCE_MAX, progress, client.keep(within(DEADLINE), keep));
-        let answer = match polling.await.and_then(Result::ok) {
-            Some(Ok(answer)) => answer,
-            Some(Err(error)) => {
-                let expected = matches!(error, FsError::UnknownMinion(_));
-                if !expected {
-                    tracing::debug!("cannot fetch the master's log: {error}");
-                }
-                return Err(());
+        let syncing = async {
+            if syncs {
+                // After a failure the copy is rebuilt.
+                on(&self.catalog, Catalog::sync).await?;
             }
-            None => {
-                self.control.drop_link(&peer);
-                return Err(());
-            }
+            Ok(())
         };
+        let (answer, synced) = tokio::join!(self.ask(master, keep), syncing);
+        let answer = synced.and(answer)?;
         if let StandbyReply::Snapshot { part, .. } = &answer {
             self.store.pace.turn(part.bytes.0.len()).await;
         }
@@ -158,6 +152,27 @@ impl Follower {
             catalog.take(filesystem, answer)
         })
         .await
+    }
+
+    async fn ask(&self, master: &Master, keep: StandbyRequest) -> Result<StandbyReply, ()> {
+        let peer = [master.address.clone()];
+        let client = self.control.control(&peer).await.map_err(drop)?;
+        let progress = || self.control.progress(&peer, false);
+        let polling = unless_silent(SILENCE_MAX, progress, client.keep(within(DEADLINE), keep));
+        match polling.await.and_then(Result::ok) {
+            Some(Ok(answer)) => Ok(answer),
+            Some(Err(error)) => {
+                let expected = matches!(error, FsError::UnknownMinion(_));
+                if !expected {
+                    tracing::debug!("cannot fetch the master's log: {error}");
+                }
+                Err(())
+            }
+            None => {
+                self.control.drop_link(&peer);
+                Err(())
+            }
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! only after a grace period.
 
 use super::{CATCH_UP, announce_recovery, fill, recover, through, verify, wait_standbys};
-use dfs_proto::minion::Liveness;
+use dfs_proto::{log::StandbyStatus, minion::Liveness, service::Status};
 use dfs_tests::{
     cluster::{Cluster, Shape},
     logs, pattern, wait,
@@ -58,6 +58,42 @@ fn assert_unknown_blocks_expire(cluster: &Cluster, unknown: &Replicas) {
 
 fn is_sparing(cluster: &Cluster) -> bool {
     dfs_tests::shell::ok(&cluster.dfs("status")).contains("NOTE   The minions spare")
+}
+
+#[test]
+fn an_fsync_returns_only_with_a_standby_copy_or_an_alarm() {
+    let mut cluster = Cluster::of(Shape {
+        copies: 2,
+        ..Shape::default()
+    });
+    cluster.announce(logs::MINION_DOWN);
+    let standbys = wait_standbys(&cluster);
+    let is_alarmed = |status: &Status| {
+        status
+            .alarms
+            .iter()
+            .any(|one| one.what.starts_with("No minion has a current copy"))
+    };
+    for number in 0..20 {
+        let applied = cluster.status().log.1;
+        assert!(works(cluster.path(), &number.to_string()));
+        let status = cluster.status();
+        let has_more = |one: &StandbyStatus| status.log.2 - one.behind > applied;
+        assert!(
+            status.standby_copies.iter().any(has_more) || is_alarmed(&status),
+            "{status:?}"
+        );
+    }
+    standbys
+        .iter()
+        .for_each(|one| cluster.minions[*one].freeze());
+    assert!(works(cluster.path(), "alone"));
+    assert!(is_alarmed(&cluster.status()));
+    standbys.iter().for_each(|one| cluster.minions[*one].thaw());
+    wait::until(CATCH_UP, "the alarm to end", || {
+        !is_alarmed(&cluster.status())
+    });
+    cluster.end();
 }
 
 mod waiting {
