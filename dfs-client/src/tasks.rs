@@ -160,7 +160,10 @@ async fn watch(core: Arc<Core>, table: Arc<Table>, first: Arc<Session>, stale: O
             reply = core.master.events(&session, after) => reply,
         };
         match reply {
-            Ok(Events { last, events, .. }) => {
+            Ok(Events {
+                last, mut events, ..
+            }) => {
+                events.extend(core.master.missing_event());
                 finish_releases(&table, &events).await;
                 // Continue renewing, so that slow processing does not expire the session.
                 tokio::select! {

@@ -111,6 +111,7 @@ pub(crate) struct Master {
     grant: Mutex<Option<SessionGrant>>,
     /// Whether the last call reached the master.
     is_linked: AtomicBool,
+    restore: renewal::Restore,
     /// Whether new sessions are brief, if the master knows such sessions.
     pub(crate) is_brief: AtomicBool,
     /// Whether the master denies this client a new session, so that the backlog cannot be delivered.
@@ -193,6 +194,7 @@ impl Master {
             losses: watch::Sender::new(0),
             grant: Mutex::new(None),
             is_linked: AtomicBool::new(true),
+            restore: renewal::Restore::default(),
             is_brief: AtomicBool::new(false),
             is_denied: watch::Sender::new(false),
             backlog: Backlog::new(journal.clone()),

@@ -4,6 +4,7 @@
 //! the master still receives heartbeats while it waits for a slow disk.
 
 use dfs_host::{clock::Clock, task};
+use dfs_proto::time::Timestamp;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio_util::task::AbortOnDropHandle;
@@ -12,6 +13,11 @@ use tokio_util::task::AbortOnDropHandle;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A sample delayed by more than this indicates a stall.
 const LATE: Duration = Duration::from_secs(2);
+
+/// A leap of the wall clock by more than this may follow a restore.
+const LEAP: Duration = Duration::from_secs(1);
+/// So may a stall of this length, where the hypervisor advances both clocks.
+const STALL_OF_RESTORE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct Samples {
@@ -54,9 +60,53 @@ impl Awake {
     }
 }
 
+/// Notices that the machine may have returned to a snapshot of its memory.
+///
+/// The process continues there as if nothing had happened, and has forgotten the leases that it granted
+/// later. Only its clocks tell: one of them leaps forward, or the clients see the wall clock lag.
+#[derive(Debug, Default)]
+pub(super) struct Leaps {
+    /// An upper bound on the wall clock less the monotonic one, in nanoseconds.
+    offset: Option<i128>,
+}
+
+impl Leaps {
+    /// Takes a reading of the wall clock between two monotonic ones, and the time of a stall.
+    pub(super) fn note(
+        &mut self,
+        (before, wall, after): (Duration, Timestamp, Duration),
+        stalled: Duration,
+    ) -> bool {
+        let nanos = |time: Duration| i128::try_from(time.as_nanos()).unwrap_or(0);
+        let known = self.offset.replace(wall.as_nanos() - nanos(before));
+        let least = wall.as_nanos() - nanos(after);
+        stalled >= STALL_OF_RESTORE || known.is_some_and(|known| least > known + nanos(LEAP))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_leap_forward_or_a_long_stall_suggests_a_restore() {
+        let (at, mut leaps) = (Duration::from_secs, Leaps::default());
+        let mut note = |before, seconds, after, stalled| {
+            leaps.note(
+                (at(before), Timestamp { seconds, nanos: 0 }, at(after)),
+                at(stalled),
+            )
+        };
+        assert!(!note(1, 1001, 1, 0));
+        assert!(
+            !note(2, 1009, 9, 0),
+            "the process paused between the readings"
+        );
+        assert!(!note(10, 1010, 10, 5));
+        assert!(note(11, 1014, 11, 0));
+        assert!(!note(12, 900, 12, 0), "set back");
+        assert!(note(112, 1000, 112, 99));
+    }
 
     #[test]
     fn a_long_tick_is_no_stall_but_a_stall_during_it_counts() {

@@ -2,7 +2,10 @@
 //!
 //! A scan of uncached rows can take long. The work therefore runs in lanes that do not wait for each other.
 
-use super::{stalls::Awake, state::Leader};
+use super::{
+    stalls::{Awake, Leaps},
+    state::Leader,
+};
 use crate::{
     members::CHECKPOINT_INTERVAL,
     repair::{
@@ -28,6 +31,7 @@ pub const TICK: Duration = Duration::from_millis(500);
 pub struct Ticks {
     /// Detects stalls separately: on a slow disk a tick runs long while heartbeats still arrive.
     awake: Awake,
+    leaps: Leaps,
     checkpointed: Duration,
     /// Whether unknown blocks are currently spared.
     spares: bool,
@@ -120,6 +124,12 @@ impl Ticks {
             tracing::info!("master stalled for {stalled:?}; all sessions renewed");
             leader.minions.roster.lock().discount_stall(stalled, now);
             leader.sessions.table.lock().renew_all(now);
+        }
+        let clocks = (now, leader.host.clock.wall(), leader.now());
+        // Other voters would have elected a new leader, which has no leases either.
+        if self.leaps.note(clocks, stalled) && !leader.host.group.has_several_voters() {
+            tracing::info!("the clock has leapt; all sessions drop their caches");
+            leader.sessions.table.lock().void_caches();
         }
         let Leader {
             trust,

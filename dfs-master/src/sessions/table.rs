@@ -508,6 +508,16 @@ impl SessionTable {
         }
     }
 
+    /// Makes all sessions drop their caches, because this leader may have forgotten leases and events.
+    pub fn void_caches(&mut self) {
+        // A client's next poll acknowledges the numbers of the forgotten events.
+        const FORGOTTEN_MAX: u64 = 1 << 24;
+        for entry in self.session_table.values_mut() {
+            entry.last.send_modify(|last| *last += FORGOTTEN_MAX);
+            entry.forgets_at = entry.push(Event::ForgetAll);
+        }
+    }
+
     /// Acknowledges events up to `after` and returns the later ones; `None` if the session is not
     /// open. An inherited session becomes confirmed when it acknowledges the invalidation.
     pub fn after(&mut self, session: SessionId, after: u64) -> Option<EventBatch> {

@@ -150,3 +150,12 @@ fn a_returning_session_lapses_only_once() {
         table.resume(session);
     }
 }
+
+#[test]
+fn a_client_that_knows_forgotten_events_still_drops_its_cache() {
+    let mut table = SessionTable::of(0, Timing::DEFAULT);
+    table.open(SESSION, Duration::ZERO);
+    table.void_caches();
+    let sent = table.after(SESSION, 1000).expect("there");
+    assert_eq!(sent.events, [Event::ForgetAll]);
+}

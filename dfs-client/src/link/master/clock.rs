@@ -60,6 +60,11 @@ impl MasterClock {
         self.offset.store(current.max(previous), Relaxed);
     }
 
+    /// Whether a `time` of the master, from after `sent`, shows that its clock has lost over a second.
+    pub(crate) fn has_lost_time(&self, time: Timestamp, sent: Duration) -> bool {
+        self.estimate(sent).saturating_sub(nanos(time)) > AHEAD_MAX_NS
+    }
+
     /// Records the time of a change. A time from a clock that was far ahead is ignored.
     pub(crate) fn observe(&self, time: Timestamp, now: Duration) {
         let time = nanos(time);

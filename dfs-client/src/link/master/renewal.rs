@@ -9,9 +9,23 @@ use dfs_proto::{
     wire::{BRIEF_REVISION, within},
 };
 use std::{
-    sync::{Weak, atomic::Ordering},
+    sync::{
+        Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
+
+/// The signs that the master's machine has returned to a snapshot of its memory.
+///
+/// That master has forgotten its later leases, and would recall nothing. Its links break, and its clock
+/// lags. If the clock is corrected first, the master notices that itself.
+#[derive(Debug, Default)]
+pub(super) struct Restore {
+    /// Whether a poll has failed since the last reply.
+    is_possible: AtomicBool,
+    is_suspected: AtomicBool,
+}
 
 impl Master {
     /// Long-polls the master for events after number `after`.
@@ -21,6 +35,7 @@ impl Master {
         let wait = session.timing.session / 3 + Duration::from_secs(3);
         let Ok((target, link)) = self.dial(Lane::Events).await else {
             self.is_linked.store(false, Ordering::Relaxed);
+            self.restore.is_possible.store(true, Ordering::Relaxed);
             return Err(self.timed_out("events", wait, "no link to the master"));
         };
         let source = self.activity.lock().as_ref().and_then(Weak::upgrade);
@@ -45,8 +60,12 @@ impl Master {
             .call(self.unless_restored((&link, wait), id, polling))
             .await;
         self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
+        self.restore
+            .is_possible
+            .fetch_or(!matches!(reply, Ok(Ok(_))), Ordering::Relaxed);
         match reply {
             Ok(Ok(events)) => {
+                self.notice_restore(&events, sent);
                 self.note_log_synced(events.synced_index);
                 self.lease.note_events(&events, self.clock.monotonic());
                 match events.events.contains(&Event::ForgetAll) {
@@ -72,6 +91,22 @@ impl Master {
                 Err(self.timed_out("events", wait, &error.to_string()))
             }
         }
+    }
+
+    fn notice_restore(&self, events: &Events, sent: Duration) {
+        if self.restore.is_possible.swap(false, Ordering::Relaxed)
+            && self.time.has_lost_time(events.now, sent)
+            && !events.events.contains(&Event::ForgetAll)
+        {
+            self.lease.forget_all();
+            self.restore.is_suspected.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// The event that a restored master does not know to send. Each suspicion yields it once.
+    pub(crate) fn missing_event(&self) -> Option<Event> {
+        let is_suspected = self.restore.is_suspected.swap(false, Ordering::Relaxed);
+        is_suspected.then_some(Event::ForgetAll)
     }
 
     /// Polls for a session that is still being opened, and acknowledges nothing. If the leader has changed

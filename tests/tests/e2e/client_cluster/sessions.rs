@@ -309,3 +309,38 @@ async fn a_recall_waits_while_the_kernel_writes_pages_back() {
     write(&theirs, 0, &[2]).await;
     assert_eq!(read(&theirs, 0, 2).await, [2, 1]);
 }
+
+#[tokio::test]
+async fn a_client_drops_its_cache_when_its_master_returns_to_a_memory_snapshot() {
+    let cluster = Tapped::simulated().await;
+    let (dfs, other) = (cluster.client().await, cluster.cluster.client().await);
+    let inode = create(&other, "file").await.inode();
+    let mode = async || dfs.getattr(inode).await.unwrap().mode;
+    assert_ne!(mode().await, 0o400);
+    // A poll fails. The master then shows an earlier time, and recalls nothing.
+    let mut is_broken = false;
+    cluster.master.on_reply(move |reply| {
+        match reply {
+            MasterResponse::Events(polled) if !std::mem::replace(&mut is_broken, true) => {
+                *polled = Err(dfs_proto::error::FsError::Unavailable("away".to_owned()));
+            }
+            MasterResponse::Events(Ok(events)) => {
+                events.now.seconds -= 3600;
+                events.events.clear();
+            }
+            _ => {}
+        }
+        true
+    });
+    let set = SetAttr {
+        mode: Some(0o400),
+        ..SetAttr::default()
+    };
+    other.setattr(inode, set).await.unwrap();
+    let fresh = async {
+        while mode().await != 0o400 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), fresh).await.unwrap();
+}
