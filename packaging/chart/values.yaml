@@ -22,6 +22,8 @@ servers:
   # The nodes that store data. The first three also run masters; with fewer nodes, the first one.
   # Default: as before, or at first all Linux nodes without a taint.
   nodes: []
+  # Accepts nodes of a provider's managed pool. Set it only if nothing replaces them, not even an upgrade.
+  nodesAreKept: false
   # The folder on each node for keys, metadata and blocks. Default: as before, or /var/lib/NAME-server.
   folder: ""
   # Folders on each node for the blocks, one on each disk. They must exist. A folder that has blocks stays in use.

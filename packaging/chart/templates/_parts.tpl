@@ -29,7 +29,16 @@
   {{- /* `helm template` finds nothing at all. */}}
   {{- if lookup "v1" "Namespace" "" "kube-system" }}
     {{- range $nodes }}
-      {{- if not (or (has . $before) (lookup "v1" "Node" "" .)) }}{{ fail (printf "servers.nodes has %s, which is no node" .) }}{{ end }}
+      {{- if not (has . $before) }}
+        {{- $node := lookup "v1" "Node" "" . }}
+        {{- if not $node }}{{ fail (printf "servers.nodes has %s, which is no node" .) }}{{ end }}
+        {{- /* These labels mark the managed pools of GKE, EKS, Karpenter, AKS, DigitalOcean, Linode and Scaleway. */}}
+        {{- range list "cloud.google.com/gke-nodepool" "eks.amazonaws.com/nodegroup" "karpenter.sh/nodepool" "kubernetes.azure.com/agentpool" "doks.digitalocean.com/node-pool" "lke.linode.com/pool-id" "k8s.scaleway.com/pool" }}
+          {{- if and (hasKey ($node.metadata.labels | default dict) .) (not $.Values.servers.nodesAreKept) }}
+            {{- fail (printf "node %s is in a managed pool (%s), whose upgrade would delete the data: choose other servers.nodes, or turn off the pool's automatic upgrades and repairs and set servers.nodesAreKept=true" $node.metadata.name .) }}
+          {{- end }}
+        {{- end }}
+      {{- end }}
     {{- end }}
   {{- end }}
   {{- if and $earlier (ne (toString .Values.servers.port) $earlier.port) }}

@@ -30,6 +30,10 @@ start_pods() { python_pod first a shared && python_pod second b shared && ready 
 for wrong in nodes=a servers.port=80 servers.master.copy=2 kubeletDir=relative node.resources.requests.cpu=much; do
     says "schema" helm install dfs "$CHART" -n dfs-system --set image="$IMAGE,$wrong"
 done
+kubectl label node b cloud.google.com/gke-nodepool=default
+says 'managed pool' helm install dfs "$CHART" -n dfs-system --set image="$IMAGE"
+helm install dfs "$CHART" -n dfs-system --set image="$IMAGE,servers.nodesAreKept=true" --dry-run=server > /dev/null
+kubectl label node b cloud.google.com/gke-nodepool-
 time example 1 helm
 await is_whole
 filesystem=$(driver get configmap dfs-filesystem -o 'jsonpath={.data.id}')
