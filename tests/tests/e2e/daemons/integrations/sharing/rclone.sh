@@ -35,9 +35,11 @@ check_served_folder() {
     prints '*@(InternalError|error: 40?)*' put report.txt symbolic-folder/target
     prints $'outside\noutside' cat target elsewhere/target
 
-    # The directory's permissions decide whether an upload replaces a file.
-    put report.txt private
-    prints 'team 644' stat -c '%U %a' "$1/private"
+    # In a folder like the recipe's share, an upload replaces no file of another user.
+    chown --reference $other "$1"
+    chmod --reference $other "$1"
+    put report.txt private &> /dev/null || true
+    prints 'root 600' stat -c '%U %a' "$1/private"
 }
 
 # check_interruption FOLDER COMMAND...: kills a client that slowly uploads the file `large` as `replaced`.
