@@ -214,9 +214,6 @@ impl Dfs {
         let Some(atime) = relatime(&seen, self.core.master.now()) else {
             return false;
         };
-        if self.core.master.live_session().is_some_and(|s| s.read_only) {
-            return false;
-        }
         self.core.attrs.accesses.note(Access {
             inode,
             atime,

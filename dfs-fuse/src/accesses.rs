@@ -11,9 +11,9 @@ pub(crate) struct Counted {
 }
 
 impl Counted {
-    /// Derives the rule from mount flags. A read-only mount never updates atime.
+    /// Derives the rule from mount flags. The reads of a read-only mount count, as on an NFS server.
     pub(crate) fn of(flags: MsFlags) -> Counted {
-        let files = !flags.intersects(MsFlags::MS_RDONLY | MsFlags::MS_NOATIME);
+        let files = !flags.contains(MsFlags::MS_NOATIME);
         let directories = files && !flags.contains(MsFlags::MS_NODIRATIME);
         Counted { files, directories }
     }
@@ -53,6 +53,6 @@ mod tests {
         assert_eq!(counted(MsFlags::MS_NOSUID), (true, true, true));
         assert_eq!(counted(MsFlags::MS_NODIRATIME), (true, false, true));
         assert_eq!(counted(MsFlags::MS_NOATIME), (false, false, false));
-        assert_eq!(counted(MsFlags::MS_RDONLY), (false, false, false));
+        assert_eq!(counted(MsFlags::MS_RDONLY), (true, true, true));
     }
 }

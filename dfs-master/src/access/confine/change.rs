@@ -76,7 +76,8 @@ impl Bounds<'_> {
             }
             Change::Access { accesses } => {
                 accesses.retain_mut(|access| self.admit(&mut access.inode, Need::Read).is_ok());
-                self.check_writable()
+                // A read-only client reports its reads too, or a cleaner would take its files for unused.
+                Ok(())
             }
             // These affect only inodes that the session holds open, which may have left the subtree.
             Change::Close { inodes } => {

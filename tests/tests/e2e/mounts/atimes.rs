@@ -94,7 +94,7 @@ fn mount_options_disable_access_time_updates() {
     let mut known = known.each_ref().map(|path| accessed(path));
     for (options, moves) in [
         ("noatime", [false; 3]),
-        ("ro", [false; 3]),
+        ("ro,noatime", [false; 3]),
         ("nodiratime", [true, false, true]),
         ("noatime,relatime", [false, true, false]),
     ] {
@@ -129,6 +129,22 @@ fn mount_options_disable_access_time_updates() {
     assert!(!said.status.success());
     let why = "\"strictatime\" is not known";
     said.assert_says(why);
+    cluster.end();
+}
+
+#[test]
+fn the_reads_of_a_read_only_mount_reach_the_master() {
+    let cluster = Cluster::start();
+    let before = three(cluster.path()).each_ref().map(|path| accessed(path));
+    for (options, has_moved) in [("ro", false), ("noatime", true)] {
+        let point = cluster.folder().join(options);
+        let log = cluster.folder().join(format!("{options}.log"));
+        let mut mount = Mount::new(options, &point, cluster.address(), &["-o", options], log);
+        let these = ["file", "directory", "link"].map(|name| point.join(name));
+        assert_eq!(accessed(&these[0]) > before[0], has_moved, "{options}");
+        read(&these);
+        assert_eq!(mount.leave(), Some(0), "{options}");
+    }
     cluster.end();
 }
 

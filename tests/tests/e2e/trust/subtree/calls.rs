@@ -216,17 +216,13 @@ async fn a_read_only_client_opens_and_locks_but_changes_nothing() {
         near: None,
     };
     errors.push(raw.change(allocate).await.err());
-    errors.push(
-        raw.change(Change::Access {
-            accesses: Vec::new(),
-        })
-        .await
-        .err(),
-    );
     let is_read_only = |error| matches!(error, &Some(FsError::ReadOnly(_)));
     assert!(errors.iter().all(is_read_only), "{errors:?}");
     for change in [
         open(inode),
+        Change::Access {
+            accesses: Vec::new(),
+        },
         Change::Lock {
             inode,
             wish: WISH,
