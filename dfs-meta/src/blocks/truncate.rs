@@ -23,7 +23,7 @@ use dfs_proto::{
 use std::ops::ControlFlow;
 
 /// The file capabilities attribute, removed when a file's data or owner changes.
-const CAPABILITY: &[u8] = b"security.capability";
+pub const CAPABILITY: &[u8] = b"security.capability";
 
 /// The extents that one step of a truncation removes.
 const STEP_EXTENTS: usize = 512;

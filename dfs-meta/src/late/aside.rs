@@ -4,22 +4,23 @@
 
 use super::{base, plan::numbered};
 use crate::{
-    blocks::{commit, extents, inline},
+    blocks::{commit, extents, inline, truncate::CAPABILITY},
     command::{Delivery, Item},
-    namespace::{directory, make, open, setattr},
+    namespace::{directory, make, open, setattr, xattr},
     policy::inherit::inherit,
     quota::account::{Growth, Shift},
     tables::{
         damage::Damage,
         key::{Key, all},
+        level::{self, Level},
         past::Past,
-        rows::{Body, ExtentRow, InlineRow, InodeRow, LateRow},
+        rows::{Body, ExtentRow, InlineRow, InodeRow, LateRow, XattrRow},
         txn::{Rows, Txn},
     },
 };
 use bytes::Bytes;
 use dfs_proto::{
-    attr::{SetAttr, SetTime},
+    attr::{AclKind, SetAttr, SetTime},
     change::{Caller, CommitBytes, FileCommit, Make},
     error::FsError,
     extent::{Extent, INLINE_BYTES_MAX},
@@ -122,6 +123,7 @@ struct Base {
     row: InodeRow,
     inline: Bytes,
     extents: Vec<Extent>,
+    xattrs: Vec<(Vec<u8>, Bytes)>,
     /// The draft that has the extents instead.
     draft: Option<(InodeId, InodeRow)>,
 }
@@ -269,6 +271,8 @@ impl Maker<'_, '_> {
         let draft = draft.zip(copy.flatten());
         for state in base::states(read, self.late, stamp)? {
             let (snapshot, row) = state?;
+            let past = Past { read, snapshot };
+            let xattrs = xattrs(&past, inode, &row)?;
             if draft
                 .as_ref()
                 .is_some_and(|(_, draft)| base::is_copy(draft, &row))
@@ -278,13 +282,13 @@ impl Maker<'_, '_> {
                     row,
                     inline,
                     extents,
+                    xattrs,
                     draft,
                 }));
             }
             if row.extents > self.extents_left {
                 continue;
             }
-            let past = Past { read, snapshot };
             let inline = past
                 .row::<InlineRow>(inode)?
                 .map(|row| row.0)
@@ -304,6 +308,7 @@ impl Maker<'_, '_> {
                     row,
                     inline,
                     extents,
+                    xattrs,
                     draft: None,
                 }));
             }
@@ -326,7 +331,33 @@ impl Maker<'_, '_> {
         // Clients take a small file at version 1 for an inline one.
         (row.size, row.data_version) = (base.row.size, 2);
         extents::recount_as(txn, 0, &row, Growth::Counted)?;
+        for (name, value) in &base.xattrs {
+            xattr::put(txn, inode, &mut row, name, value, false)?;
+        }
         txn.put(inode, &row);
-        Ok(())
+        match base.xattrs.is_empty() {
+            true => Ok(()),
+            false => xattr::charge_new(txn, inode, &row, Growth::Counted),
+        }
     }
+}
+
+/// The extended attributes that the copy of a file receives. The copy may have another owner, so
+/// neither an access list nor a capability applies to it.
+fn xattrs<R: Rows>(
+    past: &Past<'_, R>,
+    inode: InodeId,
+    row: &InodeRow,
+) -> Result<Vec<(Vec<u8>, Bytes)>, Damage> {
+    if row.xattrs == 0 || !level::has(past.read, Level::CONFLICT_XATTRS)? {
+        return Ok(Vec::new());
+    }
+    let rows = past.all::<XattrRow>(all::xattrs(inode))?;
+    let copied = rows.iter().filter_map(|one| match one.key() {
+        Key::Xattr { name, .. } if name != AclKind::Access.name() && name != CAPABILITY => {
+            Some((name.to_vec(), one.row.0.clone()))
+        }
+        _ => None,
+    });
+    Ok(copied.collect())
 }

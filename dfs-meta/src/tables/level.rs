@@ -44,6 +44,8 @@ impl Level {
     pub const VOLUMES: Level = Level(15);
     /// A directory's policies return with an undo.
     pub const RETURNING_POLICIES: Level = Level(15);
+    /// A conflict copy has the extended attributes of its file.
+    pub const CONFLICT_XATTRS: Level = Level(15);
     /// The level of this build.
     pub const LATEST: Level = Level(15);
 }
