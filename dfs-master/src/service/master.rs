@@ -458,6 +458,8 @@ impl Master for MasterService {
         inode: InodeId,
         reported: Vec<(BlockId, u32)>,
     ) -> Result<Logged<Vec<(BlockId, u32)>>, FsError> {
+        let sessions = &self.leader.sessions;
+        sessions.await_invalidations(session, inode).await;
         let policy = self.leader.reader.policy(inode)?;
         let least = usize::try_from(self.leader.minions.copies(policy).least).unwrap_or(usize::MAX);
         let read = |view: &TablesView| lookup::unsynced(view, inode, &reported, least);

@@ -5,6 +5,7 @@
 mod acquisitions;
 mod ahead;
 mod claim_queues;
+mod crossing;
 mod deadlock;
 mod drain;
 mod entry;

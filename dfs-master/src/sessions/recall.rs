@@ -41,6 +41,7 @@ pub(crate) struct PendingChange {
     begun: Option<Begun>,
     /// The files whose content changes.
     files: Vec<InodeId>,
+    commits: bool,
     /// The change is a commit that has waited for no other session.
     is_prompt: bool,
     /// Whether the caller has gone and will get no reply.
@@ -82,6 +83,7 @@ impl Sessions {
         Ok(PendingChange {
             names,
             files,
+            commits,
             is_prompt: commits && (begun.answers || begun.recalls.is_empty()),
             begun: Some(begun),
             is_disowned: false,
@@ -178,7 +180,7 @@ impl Sessions {
 
     /// Marks the affected inodes and waits for all other sessions to invalidate them.
     ///
-    /// A session that `commits` in response to a recall does not wait.
+    /// A session that `commits` a file waits for no reader once that file is recalled from it (see `crossing`).
     pub(crate) async fn begin(
         &self,
         session: SessionId,
@@ -192,24 +194,38 @@ impl Sessions {
             .collect();
         let begun = self.leases.lock().begin(session, affected, self.now());
         let (since, neighbours) = (self.now(), self.recall_neighbours(&begun.recalls));
-        let sent = self.recall(&begun.recalls);
+        let mut sent = self.recall(&begun.recalls);
         if !sent.is_empty() {
             // A recalled session may be waiting for an earlier change, and need that reply first.
             self.change_progress.notify_waiters();
         }
         if begun.answers && commits {
+            for event in sent {
+                self.note_unawaited(&files, event);
+            }
             return begun;
         }
-        let mut absent = Vec::new();
-        for (other, number) in sent {
+        let (mut absent, recalled) = (Vec::new(), sent.len());
+        sent.extend(self.unawaited(session, &files));
+        for (at, (other, number)) in sent.into_iter().enumerate() {
             if begun.writers.contains(&other) {
                 self.wait_until_shared(other, number, None).await;
-            } else if self.wait_until_heard(other, number).await {
+                continue;
+            }
+            let is_heard = tokio::select! {
+                biased;
+                is_heard = self.wait_until_heard(other, number) => is_heard,
+                () = self.until_recalled(session, &files, 0), if commits => {
+                    self.note_unawaited(&files, (other, number));
+                    continue;
+                }
+            };
+            if !is_heard {
+                absent.push(other);
+            } else if at < recalled {
                 for (_, inode) in neighbours.iter().filter(|(reader, _)| *reader == other) {
                     self.leases.lock().evict(other, *inode, since);
                 }
-            } else {
-                absent.push(other);
             }
         }
         // An inherited session's commit has not waited for the others, which may be about to confirm.
@@ -284,7 +300,8 @@ impl Sessions {
         }
         let kept = begun.is_some_and(|begun| self.leases.lock().end(begun, replied, self.now()));
         self.give_back(&pending.names);
-        kept
+        // A reply without a lease makes the writer wait for the invalidations before it reports success.
+        kept && (!pending.commits || self.unawaited(NO_SESSION, &pending.files).is_empty())
     }
 
     /// Records an applied change for the watchers on other mounts.

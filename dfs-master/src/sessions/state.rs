@@ -48,6 +48,8 @@ pub struct Sessions {
     pub(crate) remotes: Mutex<Remotes>,
     /// Locked after `table`.
     pub(super) flushes: Mutex<FlushReports>,
+    /// The recalls that applied commits have not waited for: file, session and event. Locked before `table`.
+    pub(super) unawaited: Mutex<Vec<(InodeId, SessionId, u64)>>,
     /// Notified when a change sends recalls, or ends and releases its hold on leases.
     pub change_progress: Notify,
     /// Notified when a session gives up write leases ahead of its acknowledgements.
@@ -108,6 +110,7 @@ impl Sessions {
             watchers: Mutex::default(),
             remotes: Mutex::default(),
             flushes: Mutex::default(),
+            unawaited: Mutex::default(),
             change_progress: Notify::new(),
             shared_ahead: Notify::new(),
             proposed_batches: watch::Sender::default(),

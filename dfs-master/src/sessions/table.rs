@@ -253,6 +253,17 @@ impl SessionTable {
         found.map(|(number, _)| *number)
     }
 
+    /// Whether an unacknowledged event after number `heard` makes a session commit one of these files.
+    pub(super) fn is_recalled(&self, session: SessionId, files: &[InodeId], heard: u64) -> bool {
+        let entry = self.session_table.get(&session);
+        let mut events = entry.into_iter().flat_map(|entry| &entry.events);
+        events.any(|(number, event)| match event {
+            _ if *number <= heard => false,
+            Event::Recall(recall) => files.contains(&recall.inode),
+            other => *other == Event::ForgetAll,
+        })
+    }
+
     /// Records that a session has logged its use of short leases.
     pub fn shorten_leases(&mut self, session: SessionId) {
         if let Some(entry) = self.session_table.get_mut(&session) {

@@ -25,7 +25,7 @@ use dfs_proto::{
     view::View,
 };
 use std::{pin::pin, time::Duration};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Maximum wait of a claim for earlier claims.
 const CLAIMS_WAIT: Duration = Duration::from_secs(60);
@@ -131,8 +131,13 @@ impl Sessions {
                     shared.extend(written);
                 }
                 ReadLease::Changing => {
-                    if timeout_at(until, eased).await.is_err() {
-                        return Ok(answer);
+                    let files = Vec::from_iter(of(&answer.answer));
+                    let recalled = self.until_recalled(session, &files, heard.unwrap_or_default());
+                    tokio::select! {
+                        biased;
+                        () = eased => {}
+                        () = sleep_until(until) => return Ok(answer),
+                        () = recalled => return Ok(answer),
                     }
                 }
             }
