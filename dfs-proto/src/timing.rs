@@ -23,6 +23,14 @@ pub const BLOCK_COPY_MAX: Duration = Duration::from_secs(400);
 /// How long the master waits for that copy, before it orders another.
 pub const BLOCK_COPY_AWAITED: Duration = Duration::from_secs(500);
 
+/// How long an unreferenced block stays readable while writers are short of space. A reader that misses
+/// a block locates its data again.
+pub const GARBAGE_GRACE_SHORT: Duration = Duration::from_secs(1);
+/// How long a client takes a layout for the origin of mapped pages without a new view. A compaction
+/// sends no recall, so the blocks of that layout must outlast this time.
+pub const ORIGIN_CONFIRMED_FOR: Duration = Duration::from_millis(500);
+const _: () = assert!(2 * ORIGIN_CONFIRMED_FOR.as_nanos() <= GARBAGE_GRACE_SHORT.as_nanos());
+
 /// The terms of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {

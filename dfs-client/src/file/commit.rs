@@ -1,7 +1,7 @@
 //! Commits replicated writes at the master, one change at a time and in write order (D7).
 
 use super::{
-    merge::{Conflicts, Proposed},
+    merge::Conflicts,
     quota::is_quota,
     state::{Batch, Buffered, Committed, Content, File, Stage, State},
 };
@@ -126,10 +126,8 @@ impl File {
                     continue;
                 }
                 Next::Move(bytes, version) => {
-                    let sent = self.send_inline(bytes).await;
-                    moved = self
-                        .or_drop_batches(sent, None)?
-                        .map(|sent| (sent, version));
+                    let sent = self.move_inline(bytes).boxed().await?;
+                    moved = sent.map(|sent| (sent, version));
                     continue;
                 }
             };
@@ -140,6 +138,10 @@ impl File {
             match outcome {
                 Ok(()) => (any, moved, until, conflicts.count) = (true, None, deadline(), 0),
                 Err(_) if round != self.core.master.backlog.round() => moved = None,
+                Err(error) if self.must_retain(&error) => {
+                    self.make_late(error).boxed().await;
+                    moved = None;
+                }
                 Err(error) if is_quota(&error) => {
                     // Writes that do not grow the file proceed.
                     self.met_quota(&error, proposal.upto);
@@ -159,6 +161,16 @@ impl File {
                 }
                 failed => _ = self.or_drop_batches(failed, Some(proposal.upto))?,
             }
+        }
+    }
+
+    /// Copies inline bytes to a block. Returns `None` if the batches have become late changes.
+    async fn move_inline(&self, bytes: Bytes) -> Result<Option<Sent>, Error> {
+        match self.send_inline(bytes).await {
+            Err(error) if self.must_retain(&error) => {
+                self.make_late(error).map(|()| Ok(None)).await
+            }
+            sent => self.or_drop_batches(sent, None),
         }
     }
 
@@ -225,9 +237,7 @@ impl File {
         };
         let session = self.session();
         self.note_committing(&proposal.commit, proposal.upto);
-        let proposed = Proposed::begin(self, proposal.upto);
         let reply = self.core.master.change_in((&session, round), &change).await;
-        drop(proposed);
         let Reply { source, answer, .. } = reply?;
         let Changed::Committed(attrs) = answer else {
             return Err(Error::Unfitting("to Commit".to_owned()));
@@ -261,7 +271,9 @@ impl File {
         let base = state.committed.attr.data_version;
         let mut done = state.buffer.pop_committed(proposal.upto);
         state.note_sent();
-
+        if source.stamp.is_none() && done.iter().any(|batch| !batch.pages.is_empty()) {
+            state.unawaited = Some(source.index);
+        }
         if state.committed.is_next(attr) && !proposal.exceeds(attr.size) {
             proposal.apply(&mut state.committed, &done);
             state.origins.confirmed_at = self.core.now();

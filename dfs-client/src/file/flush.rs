@@ -16,6 +16,17 @@ const GAP_BYTES_MIN: u64 = 4096;
 /// A longer write is worth an extent of its own.
 const PADDED_BYTES_MAX: usize = 64 << 10;
 
+/// The kind of bytes that enter the buffer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Put {
+    /// Pages of a mapping, which need no write lease.
+    Pages,
+    /// A write that succeeds at once.
+    Write,
+    /// A write that waits for its commit, and can still fail.
+    WriteThrough,
+}
+
 impl File {
     /// Reserves space and budget for the zeros between the end of the file and a write, if that gap is
     /// short. Never waits. The caller holds the write lease, so no other client has written there.
@@ -34,8 +45,10 @@ impl File {
     }
 
     /// Records the kind of a write that is about to enter the buffer.
-    fn note_write(self: &Arc<Self>, state: &mut State, range: FileRange, claimed: bool) {
-        if claimed {
+    fn note_write(self: &Arc<Self>, state: &mut State, range: FileRange, kind: Put) {
+        state.has_accepted =
+            kind != Put::WriteThrough || state.has_accepted && !state.buffer.is_empty();
+        if kind != Put::Pages {
             state.buffered = Buffered::Claimed;
             state.buffer.note_claimed(range);
             state.pages.note_buffered(range);
@@ -49,19 +62,18 @@ impl File {
         state.origins.renew(range);
     }
 
-    /// Buffers a write and returns its offset. Returns `None` if `claimed` is set and the write
-    /// lease is missing, if earlier writes are in the backlog, or if pages would replace a pending write.
+    /// Buffers a write and returns its offset. Returns `None` if it needs the write
+    /// lease and that is missing, if earlier writes are in the backlog, or if pages would replace a pending write.
     /// The caller has reserved dirty-byte budget; this releases any unused part.
     pub(crate) fn put(
         self: &Arc<Self>,
         offset: Option<u64>,
         data: &[u8],
         kill_privileges: bool,
-        claimed: bool,
+        kind: Put,
         charge: &mut Option<Charge>,
     ) -> Result<Option<u64>, Error> {
-        let mtime = self.core.master.now();
-        let now = self.core.now();
+        let (mtime, now, claimed) = (self.core.master.now(), self.core.now(), kind != Put::Pages);
         let mut state = self.state.lock();
         let is_pending = |at| {
             state
@@ -106,7 +118,7 @@ impl File {
         }
         let is_first = state.buffer.is_empty();
         let range = FileRange::of(offset, data.len() as u64);
-        self.note_write(&mut state, range, claimed);
+        self.note_write(&mut state, range, kind);
         let buffer = &mut state.buffer;
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();

@@ -1,6 +1,9 @@
 //! An open file through an interruption: gives its dirty data to the backlog, and continues afterwards.
 
-use super::state::{Batch, File, Mapping, State};
+use super::{
+    quota::is_quota,
+    state::{Batch, File, Mapping, State},
+};
 use crate::{error::Error, link::Session, outbox::Entry, program::Program};
 use dfs_proto::{
     change::{CommitBytes, FileCommit},
@@ -48,6 +51,7 @@ impl File {
     pub(crate) fn collect(&self, is_affected: bool) -> (Vec<Entry>, impl Sized + use<>) {
         let state = &mut *self.state.lock();
         state.lease.end();
+        state.awaits_collection = false;
         state.take();
         state.buffer.overlay(&mut state.committed.attr);
         let entries = state.entries(state.session.ended.is_cancelled());
@@ -81,6 +85,9 @@ impl File {
             return false;
         }
         if std::mem::replace(&mut state.round, round) < round {
+            let is_lost = state.errors.is_lost();
+            state.errors.refusal.take_if(|_| !is_lost);
+            state.awaits_collection = false;
             self.note_base(&mut state);
             self.progress.notify_waiters();
         }
@@ -97,7 +104,7 @@ impl File {
         let mut state = self.state.lock();
         state.errors.lose();
         state.lease.end();
-        state.is_collected = false;
+        (state.is_collected, state.awaits_collection) = (false, false);
         state.take();
         self.core.give_back(
             state
@@ -130,6 +137,7 @@ impl File {
             self.locks.move_to(session.id);
         }
         state.row.note_logged();
+        state.errors.refusal = None;
         let was_collected = std::mem::take(&mut state.is_collected);
         state.lease.end();
         (state.committed.index, state.committed.stale) = (0, true);
@@ -167,6 +175,13 @@ impl State {
         let mut base = self.base.clone();
         // The master would apply outdated pages whole, so it must set them aside.
         base.stamp.version.take_if(|_| self.buffer.is_outdated());
-        base.entries(segments, mtime, kill_privileges)
+        let mut entries = base.entries(segments, mtime, kill_privileges);
+        // No quota refuses a late change, so a mapping could otherwise exceed it without a limit.
+        let is_over_quota =
+            self.errors.refusal.as_ref().is_some_and(is_quota) && self.buffer.has_pages();
+        for entry in &mut entries {
+            entry.step.is_void |= is_over_quota;
+        }
+        entries
     }
 }

@@ -37,7 +37,7 @@ const BORROWED_SPANS_MAX: usize = 4;
 
 /// Why a plan cannot be made now.
 pub(super) enum Unplanned {
-    /// Another client changed the file: refresh it.
+    /// Another client changed the file: merge the buffered pages, and refresh it.
     Moved,
     /// The layout from this offset on is not cached.
     Unknown(u64),
@@ -106,7 +106,7 @@ impl File {
     /// Reads `range`, short at the end of the file. If `sequential`, a fetch includes the
     /// surrounding data.
     pub(crate) async fn read(
-        &self,
+        self: &Arc<Self>,
         range: FileRange,
         how: Use,
         sequential: bool,
@@ -154,7 +154,7 @@ impl File {
     }
 
     async fn read_parts(
-        &self,
+        self: &Arc<Self>,
         range: FileRange,
         how: Use,
         sequential: bool,
@@ -179,7 +179,7 @@ impl File {
     /// Reads the longest prefix of `range` that one consistent layout covers. Also returns the
     /// prefix's end.
     async fn read_some(
-        &self,
+        self: &Arc<Self>,
         mut range: FileRange,
         how: Use,
         sequential: bool,
@@ -211,6 +211,7 @@ impl File {
             let plan = match plan {
                 Ok(plan) => plan,
                 Err(Unplanned::Moved) => {
+                    Box::pin(self.await_merge(range, until)).await?;
                     self.refresh_for(range).await?;
                     continue;
                 }
@@ -417,7 +418,9 @@ fn unit(offset: u32, around: (u32, u32)) -> (u32, u32) {
 
 impl State {
     fn may_admit(&self, range: FileRange) -> bool {
-        !self.pages.hides_end(range, self.size()) && self.pages.may_admit(range)
+        !self.awaits_collection
+            && !self.pages.hides_end(range, self.size())
+            && self.pages.may_admit(range)
     }
 
     fn admit(&mut self, range: FileRange, recalls: u64) -> bool {
@@ -440,7 +443,7 @@ impl State {
 
     /// Plans a read of `range`, clipped to the file size.
     fn plan(&self, range: FileRange, fetcher: &Fetcher) -> Result<Plan, Unplanned> {
-        if self.committed.stale {
+        if self.committed.stale || self.buffer.is_outdated_in(range) {
             return Err(Unplanned::Moved);
         }
         let file = FileRange {

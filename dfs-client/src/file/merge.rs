@@ -16,7 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use dfs_host::task;
-use dfs_proto::{error::FsError, extent::FileRange, id::BlockId};
+use dfs_proto::{error::FsError, extent::FileRange, id::BlockId, timing::ORIGIN_CONFIRMED_FOR};
 use futures::{
     StreamExt,
     future::{OptionFuture, join, join_all},
@@ -26,10 +26,6 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
 };
-
-/// How long a layout serves as an origin without a new view. It is well below the time for which the
-/// blocks of a compaction remain.
-const CONFIRMED_FOR: Duration = Duration::from_secs(3);
 
 /// The conflicts of one commit after which the client claims the write lease.
 const CONFLICTS_MAX: u32 = 2;
@@ -42,24 +38,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const ATTEMPTS_MAX: u32 = 3;
 /// The attempts to fetch an origin. The master no longer says where its replicas are, so no wait is sure to end.
 const ORIGIN_ATTEMPTS_MAX: u32 = 150;
-
-/// Records an unanswered commit, or a query for one, until it is dropped. A recall may pass it.
-pub(super) struct Proposed<'a>(&'a File);
-
-impl Proposed<'_> {
-    pub(super) fn begin(file: &File, upto: u64) -> Proposed<'_> {
-        let (mut state, now) = (file.state.lock(), Instant::now());
-        state.proposed = Some((now, upto));
-        state.attempted_at.get_or_insert(now);
-        Proposed(file)
-    }
-}
-
-impl Drop for Proposed<'_> {
-    fn drop(&mut self) {
-        self.0.state.lock().proposed = None;
-    }
-}
 
 /// The setbacks of one commit.
 #[derive(Default)]
@@ -141,6 +119,20 @@ impl File {
         self.core.runtime.spawn(work);
     }
 
+    /// Waits until no buffered page of `range` lacks the bytes that another client has committed.
+    pub(super) async fn await_merge(
+        self: &Arc<Self>,
+        range: FileRange,
+        until: Instant,
+    ) -> Result<(), Error> {
+        let is_merged = |file: &File| !file.state.lock().buffer.is_outdated_in(range);
+        if !is_merged(self) {
+            self.kick();
+        }
+        self.wait_until(is_merged, until, "the merge of mapped pages")
+            .await
+    }
+
     /// Refreshes the file, with the layout under the pages of its first batch.
     pub(super) async fn view_batches(&self) -> Result<(), Error> {
         let pages = self.state.lock().first_pages();
@@ -148,15 +140,6 @@ impl File {
     }
 
     async fn view(&self, range: FileRange) -> Result<(), Error> {
-        let last = self
-            .state
-            .lock()
-            .buffer
-            .batches()
-            .back()
-            .map(|batch| batch.number);
-        // Like a commit, the query may wait for other clients (L3).
-        let _proposed = Proposed::begin(self, last.unwrap_or_default());
         self.refresh_for(range).await.map(drop)
     }
 
@@ -316,6 +299,7 @@ impl File {
         (batch.segments, batch.is_merged) = (segments, batch.is_merged || is_changed);
         self.record_base(&mut state);
         drop(state);
+        self.progress.notify_waiters();
         if is_changed {
             self.core.attrs.doubt_pages(self.inode);
             self.core.cache_holder.forget_content(self.inode);
@@ -338,7 +322,7 @@ impl State {
         match self.has_write_lease() || self.buffered == Buffered::Claimed {
             // No other client has pages. The content may still be inline, which a commit must know.
             true => !is_covered && self.committed.stale,
-            false => !is_covered || now > self.origins.confirmed_at + CONFIRMED_FOR,
+            false => !is_covered || now > self.origins.confirmed_at + ORIGIN_CONFIRMED_FOR,
         }
     }
 
@@ -468,3 +452,7 @@ fn merged(segments: &[(u64, Bytes)], fetched: &[Fetched]) -> (Vec<(u64, Bytes)>,
     }
     (segments, is_lost)
 }
+
+#[cfg(test)]
+#[path = "merge_tests.rs"]
+mod tests;

@@ -6,6 +6,7 @@
 //! On the write path, each module calls only later ones: `sync`, `flush`, `commit`, `merge`, `send`, `state`.
 
 pub(crate) mod acquire;
+mod bursts;
 mod commit;
 mod copy;
 pub(crate) mod core;
@@ -32,6 +33,7 @@ mod state;
 mod sync;
 pub(crate) mod table;
 
+pub(crate) use flush::Put;
 pub use lease::Waiting;
 pub(crate) use load::Use;
 pub(crate) use locks::is_locked;

@@ -1,5 +1,5 @@
 //! Replicates a file's batches to minions. Retries after a timeout and while minions are missing, and
-//! drops the batch after another refusal. Never commits.
+//! drops the batch after another refusal than for space. Never commits.
 
 use super::{
     starved::Backoff,
@@ -66,6 +66,9 @@ impl File {
                     backoff.pause(&file.core, error.to_string()).await;
                     file.review(number).await;
                     continue;
+                }
+                if file.must_retain(&error) {
+                    break file.make_late(error).await;
                 }
                 if !matches!(error, Error::TimedOut { .. }) {
                     file.record_dropped(&mut file.state.lock().errors, &error);
@@ -166,6 +169,7 @@ impl File {
         self.core.attrs.doubt_pages(self.inode);
         self.core.cache_holder.forget_attributes(self.inode);
         self.core.cache_holder.forget_content(self.inode);
+        self.progress.notify_waiters();
     }
 
     /// Copies committed inline data to a block.

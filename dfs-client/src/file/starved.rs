@@ -111,7 +111,7 @@ impl File {
             let state = self.state.lock();
             state.buffered == Buffered::Pages && !state.buffer.is_empty()
         };
-        if !has_pages || self.core.blocks.starved().contains(&self.policy()) {
+        if !has_pages || self.is_refused() || self.core.blocks.starved().contains(&self.policy()) {
             return;
         }
         // Recalls wait meanwhile. The backlog takes the pages after a timeout.
@@ -129,7 +129,7 @@ impl File {
             && !state.session.ended.is_cancelled()
         {
             state.lease.end();
-            state.round = round;
+            (state.round, state.awaits_collection) = (round, false);
             self.progress.notify_waiters();
         }
     }

@@ -7,6 +7,7 @@ use crate::{
     write::{OTHERS_SYNC, RIDE_BYTES},
 };
 use dfs_proto::{change::Change, id::BlockId};
+use futures::TryFutureExt;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
@@ -42,7 +43,10 @@ impl File {
         self.settled().await?;
         self.check_lost()?;
         loop {
-            let synced = match self.others_are_synced(until).await {
+            let visible = self
+                .await_invalidations()
+                .and_then(|()| self.others_are_synced(until));
+            let synced = match visible.await {
                 Ok(()) => self.sync_log().await,
                 failed => failed,
             };
@@ -54,6 +58,25 @@ impl File {
             self.settled().await?;
             self.check_lost()?;
         }
+    }
+
+    /// Waits until no other client can show the bytes that committed pages have replaced. The commit itself
+    /// has not waited for that if it has crossed a recall (L3).
+    pub(super) async fn await_invalidations(&self) -> Result<(), Error> {
+        let Some(index) = self.state.lock().unawaited else {
+            return Ok(());
+        };
+        let (master, inode) = (&self.core.master, self.inode);
+        // The master answers this query only after those invalidations.
+        let known = Vec::new();
+        let asked = ask!(
+            master,
+            "an invalidation on other mounts",
+            unsynced(inode, known)
+        );
+        Box::pin(asked).await?;
+        self.state.lock().unawaited.take_if(|last| *last == index);
+        Ok(())
     }
 
     /// Whether the dirty data is so small that its append should carry the sync.

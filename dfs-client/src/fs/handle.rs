@@ -2,7 +2,7 @@
 
 use crate::{
     error::Error,
-    file::{File, Seek, Use, Waiting, core::Core, draft, table::Table},
+    file::{File, Put, Seek, Use, Waiting, core::Core, draft, table::Table},
     outbox::Observer,
     read::{HEAD_BYTES_MAX, Window},
     record::Fact,
@@ -243,7 +243,7 @@ impl OpenFile {
         };
         let put = self
             .file
-            .put(offset, data, kill_privileges, true, &mut Some(charge));
+            .put(offset, data, kill_privileges, Put::Write, &mut Some(charge));
         put.transpose()
     }
 
@@ -298,13 +298,12 @@ impl OpenFile {
             biased;
             () = async {}, if is_taken => {}
             room = room => room?,
-            () = self.file.until_held_up() => self.core.dirty.overdraw(len),
             // No room returns before the collection, which needs all pages.
             () = self.core.master.backlog.until(|backlog| backlog.is_interrupted()) => self.core.dirty.overdraw(len),
         }
         let put = self
             .file
-            .put(Some(at), part, kill_privileges, false, &mut charge)?;
+            .put(Some(at), part, kill_privileges, Put::Pages, &mut charge)?;
         Ok(put.is_some())
     }
 

@@ -70,8 +70,10 @@ pub(super) async fn answer(
 pub(super) async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)) {
     core.blocks.probe_chains();
     window::release(session, None).await;
-    let files = table.all();
+    let mut files = table.all();
     files.iter().for_each(|file| file.claim_is_over());
+    // The merge of mapped pages needs a view, which waits for this report of all other clients (L3).
+    files.retain(|file| !file.has_only_pages());
     // Under tokio's budget, each poll of all files would advance only 128 of them.
     unconstrained(join_all(files.iter().map(|file| file.commit_for_recall()))).await;
     core.master.committed(session, last).await;

@@ -62,7 +62,9 @@ pub(super) async fn complete_round(core: &Core, table: &Table, session: &Arc<Ses
     let files = table.all();
     // Under tokio's budget, each poll of all files would advance only 128 of them.
     let are_recalled = unconstrained(join_all(files.iter().map(|file| file.recall_pages()))).await;
-    if !core.blocks.starved().is_empty() && !files.iter().any(|file| file.has_lost_lock()) {
+    let is_stalled =
+        !core.blocks.starved().is_empty() || files.iter().any(|file| file.is_refused());
+    if is_stalled && !files.iter().any(|file| file.has_lost_lock()) {
         let (blocked, all) = (backlog.blocked(), files.iter().zip(&are_recalled));
         let free =
             all.filter(|(file, is_recalled)| **is_recalled && !blocked.contains(&file.inode));

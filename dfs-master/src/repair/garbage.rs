@@ -11,11 +11,9 @@ use dfs_proto::{
     id::BlockId,
     minion::{Liveness, Task},
     time::Timestamp,
+    timing::GARBAGE_GRACE_SHORT,
 };
-use std::time::Duration;
 
-/// The grace period while writers are short of space. A reader that misses a block locates its data again.
-const GARBAGE_GRACE_SHORT: Duration = Duration::from_secs(1);
 const GARBAGE_BLOCKS_MAX: u32 = 512;
 const GARBAGE_ROWS_MAX: u32 = 4096;
 

@@ -3,7 +3,7 @@
 use crate::{
     call::Call,
     error::Error,
-    file::File,
+    file::{File, Put},
     link::{Reply, Source, ask},
 };
 use dfs_host::task;
@@ -93,10 +93,19 @@ impl File {
                 self.core.give_back(u64::from(len));
                 let charged = self.charge(offset, len, (until, gives_up)).await?;
                 (charge, write_through) = (Some(charged.0), charged.1);
+                if write_through && self.has_accepted() {
+                    // A refusal of this write must not concern earlier ones.
+                    self.flush().await?;
+                }
                 may = self.may_write();
                 continue;
             }
-            let put = self.put(offset, data, kill_privileges, true, &mut charge);
+            let kind = if write_through {
+                Put::WriteThrough
+            } else {
+                Put::Write
+            };
+            let put = self.put(offset, data, kill_privileges, kind, &mut charge);
             drop(claimed);
             if let Some(at) = put? {
                 if write_through {

@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// Maximum time without commit progress in a recall. Other clients then stop waiting, and the data
 /// becomes a late change.
@@ -34,10 +34,6 @@ const YIELD_WAIT: Duration = Duration::from_secs(1);
 /// A recall passes the pages that a truncation withholds after this time. Most truncations wait for
 /// no such recall and end sooner, so that the pages are committed first.
 const WITHHELD_WAIT: Duration = Duration::from_millis(200);
-
-/// A recall passes an unanswered commit of mapped pages after this time. The second applies if more
-/// pages follow, which the recalling change then overtakes. It exceeds the queue of a full link.
-const PROPOSED_WAITS: [Duration; 2] = [Duration::from_millis(300), Duration::from_secs(3)];
 
 impl File {
     /// Blocks writes until [`File::give_up`], because another client wants to read or change the
@@ -120,62 +116,23 @@ impl File {
         self.progress.notify_waiters();
     }
 
-    /// Like [`File::commit_all`], but may leave mapped pages to a task. No write lease covers them, so
-    /// their commit waits for other clients, whose commit of another file may wait for this one (L3).
-    pub(crate) async fn commit_for_recall(self: &Arc<Self>) {
-        let is_claimed = self.state.lock().buffered == Buffered::Claimed;
-        if !self.is_unsent() || !self.may_be_mapped() || is_claimed {
-            self.commit_all().await;
-            let state = &mut *self.state.lock();
-            if !self.is_late(state) {
-                state.buffered.release();
-            }
-            return;
-        }
-        let is_held_up = || {
-            let state = self.state.lock();
-            state.proposed.is_some_and(|(since, upto)| {
-                since.elapsed() >= PROPOSED_WAITS[usize::from(!state.buffer.ends_with(upto))]
-            })
-        };
-        let (file, stopped) = (self.clone(), self.core.master.stopped.clone());
-        let work = stopped.run_until_cancelled_owned(async move { file.commit_all().await });
-        let mut task = self.core.runtime.spawn(work);
-        while timeout(RETRY_INTERVAL, &mut task).await.is_err() {
-            if is_held_up() {
-                self.state.lock().mapping = Mapping::Passed;
-                return;
-            }
-        }
-    }
-
-    /// Returns once an invalidation waits for room that a commit holds while it waits for other clients,
-    /// or loses to their commits. Their invalidations may take long too, or wait for this one (L3).
-    pub(crate) async fn until_held_up(&self) {
-        let is_held_up = || {
-            let state = self.state.lock();
-            let is_late = |since: Instant| since.elapsed() >= PROPOSED_WAITS[1];
-            state.pages.is_invalidating()
-                && state.proposed.is_some()
-                && state.attempted_at.is_some_and(is_late)
-        };
-        while !is_held_up() {
-            sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Returns a number that changes while a flush advances. The wait of mapped pages for the master
-    /// counts as progress, because a recall passes it.
-    fn flush_mark(&self, began: Instant) -> u64 {
+    /// Whether the uncommitted data consists of mapped pages, which no write lease covers.
+    pub(crate) fn has_only_pages(&self) -> bool {
         let state = self.state.lock();
-        let is_passed = state.mapping != Mapping::Impossible
-            && state.buffered != Buffered::Claimed
-            && state.proposed.is_some();
-        state.buffer.bytes() + u64::from(is_passed) * began.elapsed().as_secs()
+        state.mapping != Mapping::Impossible && state.buffered != Buffered::Claimed
+    }
+
+    /// Commits all writes. The master lets that wait for no other client while it recalls this file (L3).
+    pub(crate) async fn commit_for_recall(self: &Arc<Self>) {
+        self.commit_all().await;
+        let state = &mut *self.state.lock();
+        if !self.is_late(state) {
+            state.buffered.release();
+        }
     }
 
     /// Commits all writes for as long as there is progress.
-    pub(crate) async fn commit_all(self: &Arc<Self>) {
+    async fn commit_all(self: &Arc<Self>) {
         if !self.is_unsent() {
             return;
         }
@@ -185,13 +142,12 @@ impl File {
                 sleep(RETRY_INTERVAL).await;
             }
         };
-        let began = Instant::now();
         let stalled = async {
             tokio::select! {
                 biased;
                 // The traffic of other files is no progress then.
                 () = self.until_starved(STARVED_WAIT) => {}
-                () = Progress::until_stalled(&self.core, || self.flush_mark(began), || COMMIT_WAIT) => {}
+                () = Progress::until_stalled(&self.core, || self.unsent(), || COMMIT_WAIT) => {}
             }
         };
         tokio::select! {
@@ -209,13 +165,18 @@ impl File {
         }
     }
 
-    /// Has the kernel write back and drop the file's pages. Returns false if some may remain.
+    /// Has the kernel write back and drop the file's pages for a round. Returns false if some may remain.
     pub(crate) async fn recall_pages(&self) -> bool {
         self.begin_recall(true);
         let is_complete = self.forget_bytes(|| false, || true).await;
         if !is_complete {
             tracing::warn!(inode = %self.inode, "the kernel does not release a page; reads may be stale");
         }
+        // A page that became dirty now would miss the collection, and its file may be set aside.
+        let backlog = &self.core.master.backlog;
+        let awaits =
+            self.may_be_mapped() && backlog.is_interrupted() && self.is_before(backlog.round());
+        self.state.lock().awaits_collection = awaits;
         self.end_recall(false, None, is_complete);
         is_complete
     }

@@ -1,6 +1,10 @@
 //! Obtains granted space for a write, so that `write` itself reports ENOSPC and EDQUOT.
 
-use crate::{error::Error, file::File, write::Charge};
+use crate::{
+    error::Error,
+    file::{File, quota::lacks_space},
+    write::Charge,
+};
 use dfs_proto::{error::FsError, extent::FileRange, session::space::SpaceGrant};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -73,7 +77,7 @@ impl File {
         }
     }
 
-    /// Charges pages of a mapping. They are already written, so only a definite refusal stops them.
+    /// Charges pages of a mapping. They are already written, so a lack of space does not stop them.
     pub(crate) async fn charge_mapped(
         &self,
         offset: u64,
@@ -94,7 +98,7 @@ impl File {
         };
         match timeout(MAPPED_WAIT, asking).await {
             Ok(Ok(Ok((charge, _)))) => Ok(Some(charge)),
-            Ok(Err(refused @ Error::Refused(_))) => {
+            Ok(Err(refused @ Error::Refused(_))) if !lacks_space(&refused) => {
                 self.record_dropped(&mut self.state.lock().errors, &refused);
                 self.core.attrs.doubt_pages(self.inode);
                 self.core.cache_holder.forget_content(self.inode);

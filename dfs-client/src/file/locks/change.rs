@@ -271,6 +271,10 @@ impl File {
     }
 
     async fn send_unlock(&self, owner: u64, range: FileRange) -> Result<(), Error> {
+        // The next holder must not find an old page. Any other error concerns the unlock too.
+        if let Err(error @ Error::TimedOut { .. }) = self.await_invalidations().await {
+            return Err(error);
+        }
         loop {
             if self.locks.are_lost() {
                 // The owner may have locked the file again, through a new handle.

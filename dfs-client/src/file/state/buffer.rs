@@ -329,6 +329,13 @@ impl WriteBuffer {
             .any(|(_, origin)| origin.is_some())
     }
 
+    /// As [`Batch::is_outdated`], for the uncommitted data in `range`.
+    pub(crate) fn is_outdated_in(&self, range: FileRange) -> bool {
+        self.pages()
+            .flat_map(|pages| pages.within(range))
+            .any(|(_, origin)| origin.is_some())
+    }
+
     /// Makes `former` the origin of all pages that are not outdated already. It has this buffer's writes.
     pub(super) fn outdate(&mut self, former: &Arc<Former>) {
         let batches = self
@@ -469,15 +476,6 @@ impl WriteBuffer {
     /// Whether every batch up to write number `writes` is committed or dropped.
     pub(crate) fn is_committed(&self, writes: u64) -> bool {
         self.batches.front().is_none_or(|b| b.writes > writes)
-    }
-
-    /// Whether no data follows batch `number`.
-    pub(crate) fn ends_with(&self, number: u64) -> bool {
-        self.dirty_bytes() == 0
-            && self
-                .batches
-                .back()
-                .is_some_and(|last| last.number == number)
     }
 
     /// Marks the batches up to `upto` that reference `block` for resending, and returns them.

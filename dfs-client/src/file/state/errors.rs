@@ -12,6 +12,8 @@ use dfs_proto::id::InodeId;
 pub(crate) struct Errors {
     count: u64,
     last: Option<Error>,
+    /// The lack of space that has made the file late.
+    pub(crate) refusal: Option<Error>,
     lost: Option<Recorded>,
     unreported: Option<Recorded>,
     journal: FileJournal,
@@ -47,7 +49,7 @@ impl Errors {
     /// Returns the last error if there are more than `seen`, and advances `seen`.
     pub(crate) fn check(&mut self, inode: InodeId, seen: &mut u64) -> Result<(), Error> {
         if self.is_lost() {
-            return Err(Error::HandleLost(inode));
+            return Err(self.refusal.clone().unwrap_or(Error::HandleLost(inode)));
         }
         if *seen < self.count {
             *seen = self.count;

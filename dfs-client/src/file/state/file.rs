@@ -62,10 +62,12 @@ pub(in crate::file) struct State {
     pub(in crate::file) is_collected: bool,
     pub(in crate::file) mapping: Mapping,
     pub(in crate::file) buffered: Buffered,
-    /// The start and the last batch of the commit that the master has not answered.
-    pub(in crate::file) proposed: Option<(Instant, u64)>,
-    /// The first attempt of a commit that the master has not accepted yet.
-    pub(in crate::file) attempted_at: Option<Instant>,
+    /// The buffer has bytes whose write has succeeded, if it is not empty.
+    pub(in crate::file) has_accepted: bool,
+    /// The log index of a commit of pages that other clients may not have invalidated yet.
+    pub(in crate::file) unawaited: Option<u64>,
+    /// A round has dropped the kernel's pages, and the kernel gets no new ones before the collection.
+    pub(in crate::file) awaits_collection: bool,
     /// The journal gets the bytes of each write (J9).
     pub(in crate::file) records_writes: bool,
     /// The journal's mark of uncommitted data that a successor cannot send.
@@ -137,8 +139,9 @@ impl File {
             is_collected: false,
             mapping: Mapping::Impossible,
             buffered: Buffered::Released,
-            proposed: None,
-            attempted_at: None,
+            has_accepted: false,
+            unawaited: None,
+            awaits_collection: false,
             records_writes: false,
             unsent: None,
         };
@@ -525,9 +528,8 @@ impl State {
         is_replaced
     }
 
-    /// Ends the attempts of a commit, and removes the journal's mark if no uncommitted data is left.
+    /// Removes the journal's mark if no uncommitted data is left.
     pub(in crate::file) fn note_sent(&mut self) {
-        self.attempted_at = None;
         self.unsent.take_if(|_| self.buffer.is_empty());
     }
 

@@ -28,3 +28,5 @@ pub(super) use file::State;
 pub(super) use mapping::{Buffered, Mapping};
 pub(super) use open_row::OpenRow;
 pub(super) use origins::{ALL, Origin, unwritten};
+#[cfg(test)]
+pub(super) use origins::{Origins, Pages};

@@ -121,7 +121,7 @@ impl Origins {
     }
 
     /// Copies the present view.
-    pub(super) fn retain(&self, committed: &Committed, writes: Vec<(u64, Bytes)>) -> Arc<Former> {
+    pub(crate) fn retain(&self, committed: &Committed, writes: Vec<(u64, Bytes)>) -> Arc<Former> {
         Arc::new(Former {
             era: self.era,
             version: committed.attr.data_version,
@@ -132,7 +132,7 @@ impl Origins {
     }
 
     /// Makes `former` the origin of all pages that are not outdated already.
-    pub(super) fn outdate(&mut self, former: Arc<Former>) {
+    pub(crate) fn outdate(&mut self, former: Arc<Former>) {
         let writes = former.writes.len();
         let origin = Origin { former, writes };
         for gap in gaps(ALL, self.outdated.iter().map(|(range, _)| range)) {
@@ -178,7 +178,7 @@ impl Origins {
     }
 
     /// Adds `range` to `pages`, with its origins.
-    pub(super) fn add_to(&self, pages: &mut Pages, range: FileRange) {
+    pub(crate) fn add_to(&self, pages: &mut Pages, range: FileRange) {
         pages.insert(range, None);
         for (part, origin) in self.outdated.within(range) {
             pages.insert(part, Some(origin.clone()));

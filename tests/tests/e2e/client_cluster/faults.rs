@@ -188,23 +188,22 @@ async fn shutdown_fails_only_if_its_own_flush_drops_data() {
         if let MasterResponse::Change(Ok(logged)) = reply
             && matches!(logged.answer, Changed::Placed { .. })
         {
-            let full = FsError::NoSpace("all minions are full".to_owned());
-            *reply = MasterResponse::Change(Err(full));
+            *reply = MasterResponse::Change(Err(FsError::NotPermitted));
         }
         true
     });
-    let is_full = |outcome| matches!(outcome, Err(Error::Refused(FsError::NoSpace(_))));
+    let is_refused = |outcome| outcome == Err(Error::Refused(FsError::NotPermitted));
     let deadline = Duration::from_secs(20);
 
     let dfs = cluster.client().await;
     let file = create(&dfs, "dirty").await;
     write(&file, 0, &bytes(1, 100_000)).await;
-    assert!(is_full(dfs.shutdown(deadline).await));
+    assert!(is_refused(dfs.shutdown(deadline).await));
 
     let dfs = cluster.client().await;
     let file = create(&dfs, "reported").await;
     write(&file, 0, &bytes(2, 100_000)).await;
-    assert!(is_full(file.flush().await));
+    assert!(is_refused(file.flush().await));
     dfs.shutdown(deadline).await.unwrap();
 }
 

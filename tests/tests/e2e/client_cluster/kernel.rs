@@ -171,6 +171,18 @@ impl Program {
         (bytes[at - start], *is_dirty) = (byte, true);
     }
 
+    /// Like [`Program::msync`], without its wait for the invalidations of other clients.
+    pub(super) async fn commit(&self) -> Result<(), Error> {
+        self.kernel.write_back(false).await;
+        self.file.flush().await
+    }
+
+    /// Loads a byte through the mapping.
+    pub(super) async fn load(&self, at: usize) -> u8 {
+        self.fault(at / PAGE * PAGE).await;
+        self.kernel.pages.lock().await[&(at / PAGE * PAGE)].0[at % PAGE]
+    }
+
     pub(super) async fn msync(&self) -> Result<(), Error> {
         self.kernel.write_back(false).await;
         self.file.fsync().await

@@ -12,12 +12,14 @@ use dfs_proto::{
     attr::SetAttr,
     change::Change,
     error::{BlockError, FsError},
+    extent::FileRange,
     id::{BlockId, InodeId},
     service::{MasterRequest, MinionRequest, MinionResponse},
+    session::{LockKind, LockWish},
     view::EXTENTS_PER_ANSWER_MAX,
 };
 use dfs_tests::wait::eventually;
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use tokio::time::Instant;
 
 /// Makes a file of `len` bytes with sevens in these ranges, and returns its content too.
@@ -125,15 +127,15 @@ async fn stores_survive_a_succession_beside_other_writers() {
         let third = open(&dfs, inode).await;
         let written = tokio::spawn(async move { write(&third, PAGE as u64, &[7]).await });
         pass(SECOND / 10).await;
-        other.msync().await.unwrap();
+        other.commit().await.unwrap();
         let detached = ours.succeed(&cluster).await;
         store(&other, 3).await;
-        other.msync().await.unwrap();
+        other.commit().await.unwrap();
         // The second store builds on a page that the successor has written back, but never read.
         for byte in [4, 5] {
             store(&ours, byte).await;
             failed.extend(
-                ours.msync()
+                ours.commit()
                     .await
                     .err()
                     .map(|error| format!("{name}: {error}")),
@@ -217,10 +219,11 @@ async fn an_msync_fails_if_a_conflict_needs_old_content_that_is_gone() {
     let cluster = Tapped::simulated().await;
     let dfs = cluster.client().await;
     let (inode, mut wanted) = make(&dfs, "file", 2 * PAGE, &[(0, 2 * PAGE)]).await;
-    let [loser, winner] = start(&cluster, inode).await;
-    loser.store(1, 1).await;
-    loser.store(PAGE, 1).await;
-    winner.store(2, 2).await;
+    let programs: [Program; 2] = start(&cluster, inode).await;
+    for (rank, program) in programs.iter().enumerate() {
+        program.store(1 + rank, 1).await;
+    }
+    programs[0].store(PAGE, 1).await;
     for minion in &cluster.minions {
         minion.on_reply(|reply| {
             if matches!(reply, MinionResponse::Read(Ok(read)) if read.bytes.clone().joined().starts_with(&[7; PAGE])) {
@@ -229,14 +232,17 @@ async fn an_msync_fails_if_a_conflict_needs_old_content_that_is_gone() {
             true
         });
     }
-    // The recall makes the other client commit first.
-    let synced = loser.msync().await;
+    // The recall makes both commits cross, and either may come first.
+    let synced = [programs[0].msync().await, programs[1].msync().await];
+    let winner = usize::from(synced[0].is_err());
     assert!(
-        matches!(synced, Err(Error::Refused(FsError::ContentMoved { .. }))),
+        matches!(
+            (&synced[winner], &synced[1 - winner]),
+            (Ok(()), Err(Error::Refused(FsError::ContentMoved { .. })))
+        ),
         "{synced:?}"
     );
-    winner.msync().await.unwrap();
-    (wanted[2], wanted[PAGE]) = (2, 1);
+    (wanted[1 + winner], wanted[PAGE]) = (1, 1);
     assert!(whole(&dfs, inode).await == wanted);
 }
 
@@ -273,28 +279,102 @@ async fn a_recall_takes_more_pages_than_the_buffer_holds_while_their_commit_wait
     let dfs = cluster.client().await;
     let len = 8 << 20;
     let (inode, _) = make(&dfs, "file", len, &[]).await;
-    let [other] = start(&cluster, inode).await;
+    let [other, slow] = start(&cluster, inode).await;
     let ours = Program::with_buffer(&cluster, inode, 1 << 20).await;
     for at in (0..len).step_by(PAGE) {
         ours.store(at, 1).await;
     }
-    // Our first commit is held back, as if it waited for a client with many dirty pages.
-    let until = Instant::now() + 25 * SECOND;
-    cluster.master.on_request(move |request| {
-        let is_commit = matches!(
-            request,
-            MasterRequest::Change {
-                change: Change::Commit { .. },
-                ..
-            }
-        );
-        !is_commit || Instant::now() >= until
-    });
-    write(&other.file, 1, &[2]).await;
-    pass(25 * SECOND).await;
-    ours.msync().await.unwrap();
+    // Our first commit waits for this client, until the write recalls our pages.
+    let stall = slow.kernel.stall.lock().await;
+    let written = async {
+        pass(SECOND).await;
+        write(&other.file, 1, &[2]).await;
+    };
+    let recalled = async {
+        eventually("our pages are dropped", async || {
+            ours.kernel
+                .pages
+                .try_lock()
+                .is_ok_and(|pages| pages.is_empty())
+        })
+        .await;
+        drop(stall);
+    };
+    tokio::join!(ours.msync(), written, recalled).0.unwrap();
     let found = whole(&dfs, inode).await;
     assert!(found[1] == 2 && found.iter().step_by(PAGE).all(|byte| *byte == 1));
+}
+
+/// One commit crosses the recall of the other, and so waits for no client. The third client is slower than any timer.
+#[tokio::test]
+async fn an_msync_or_unlock_ends_only_when_no_client_shows_the_old_page() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    for call in ["msync", "unlock"] {
+        let (inode, _) = make(&dfs, call, 2 * PAGE, &[(0, 2 * PAGE)]).await;
+        let programs: [Program; 3] = start(&cluster, inode).await;
+        let lock = |rank: usize| LockWish {
+            owner: 1,
+            range: FileRange::of(rank as u64, 1),
+            kind: LockKind::Exclusive,
+            pid: 1,
+        };
+        for (rank, program) in programs.iter().enumerate() {
+            program.file.lock(lock(rank)).await.unwrap();
+        }
+        programs[2].fault(0).await;
+        programs[0].store(0, 1).await;
+        programs[1].store(1, 1).await;
+        let stall = programs[2].kernel.stall.lock().await;
+        let end = async |rank: usize| {
+            let ours = &programs[rank];
+            match call {
+                "msync" => ours.msync().await.unwrap(),
+                _ => ours.file.unlock(1, lock(rank).range).await.unwrap(),
+            }
+            for other in programs.iter().rev() {
+                assert_eq!(other.load(rank).await, 1, "{call} of client {rank}");
+            }
+        };
+        tokio::join!(end(0), end(1), pass(5 * SECOND).map(|()| drop(stall)));
+    }
+}
+
+#[tokio::test]
+async fn a_buffered_page_hides_no_byte_that_another_client_has_synced() {
+    let cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let (inode, _) = make(&dfs, "file", 2 * PAGE, &[(0, 2 * PAGE)]).await;
+    let [slow, other] = start(&cluster, inode).await;
+    slow.store(0, 1).await;
+    // The recall omits this page.
+    let pending = slow.file.waits(100, 1);
+    *slow.kernel.is_laundering.lock() = true;
+    other.store(1, 2).await;
+    other.msync().await.unwrap();
+    *slow.kernel.is_laundering.lock() = false;
+    drop(pending);
+    slow.kernel.write_back(true).await;
+    assert_eq!(read(&slow.file, 0, 3).await, [1, 2, 7]);
+}
+
+#[tokio::test]
+async fn buffered_pages_of_two_clients_merge_after_a_failover() {
+    let mut cluster = Tapped::simulated().await;
+    let dfs = cluster.client().await;
+    let (inode, _) = make(&dfs, "file", 2 * PAGE, &[(0, 2 * PAGE)]).await;
+    let programs: [Program; 2] = start(&cluster, inode).await;
+    for (rank, program) in programs.iter().enumerate() {
+        program.store(rank, 1).await;
+    }
+    cluster.cluster.stop_master().await;
+    join_all(programs.iter().map(|one| one.kernel.write_back(false))).await;
+    cluster.cluster.start_master().await;
+    assert_eq!(
+        join_all(programs.iter().map(Program::msync)).await,
+        [Ok(()), Ok(())]
+    );
+    assert_eq!(whole(&dfs, inode).await[..3], [1, 1, 7]);
 }
 
 #[tokio::test]

@@ -11,13 +11,17 @@ use dfs_client::{Dfs, Error, OpenFile, OpenHow};
 use dfs_host::disk::SimulatedDisk;
 use dfs_proto::{
     attr::FileKind,
+    attr::SetAttr,
     block::Copies,
+    change::XattrMode,
     change::{Changed, RenameMode},
     error::FsError,
+    extent::FileRange,
     id::InodeId,
     name::Name,
     service::{AdminClient, MasterResponse, MinionRequest},
     session::{FLOCK_RANGE, LockKind, LockWish},
+    view::Limits,
 };
 use dfs_tests::wait::soon;
 use futures::future::join_all;
@@ -232,6 +236,91 @@ fn fill(cluster: &Tapped) -> Arc<AtomicBool> {
         true
     });
     is_full
+}
+
+#[tokio::test]
+async fn accepted_writes_and_pages_wait_for_full_disks() {
+    let cluster = Tapped::simulated().await;
+    let ours = cluster.client().await;
+    let (written, mapped) = (
+        create(&ours, ROOT, "written").await,
+        create(&ours, ROOT, "mapped").await,
+    );
+    mapped
+        .allocate(FileRange::of(0, DATA.len() as u64), false, false)
+        .await
+        .unwrap();
+    mapped.record_writes();
+    let is_full = fill(&cluster);
+    written.write(None, DATA, false).await.unwrap();
+    mapped.write_back(0, DATA, false).await.unwrap();
+    let full = Err(FsError::NoSpace(String::new()).into());
+    assert_eq!(
+        [written.fsync().await, mapped.fsync().await],
+        [full.clone(), full]
+    );
+    is_full.store(false, SeqCst);
+    ours.sync_all().await.unwrap();
+    let theirs = cluster.client().await;
+    for file in [written, mapped] {
+        assert!(content(&theirs, file.inode()).await == DATA);
+    }
+}
+
+#[tokio::test]
+async fn pages_beyond_a_quota_become_a_conflict_copy_and_spare_other_files() {
+    let cluster = Tapped::simulated().await;
+    let (ours, admin) = (
+        cluster.client().await,
+        cluster.cluster.local::<AdminClient>().await,
+    );
+    let top = mkdir(&ours, ROOT, "top").await.unwrap();
+    let limits = Limits {
+        inodes: None,
+        bytes: Some(100),
+    };
+    admin.set_quota(soon(), top, limits).await.unwrap().unwrap();
+    let (mapped, innocent) = (
+        create(&ours, top, "mapped").await,
+        create(&ours, ROOT, "innocent").await,
+    );
+    let size = SetAttr {
+        size: Some(DATA.len() as u64),
+        ..SetAttr::default()
+    };
+    mapped.setattr(size).await.unwrap();
+    let (label, value) = (Bytes::from("user.label"), Bytes::from("value"));
+    ours.setxattr(
+        mapped.inode(),
+        label.clone(),
+        value.clone(),
+        XattrMode::Create,
+        false,
+    )
+    .await
+    .unwrap();
+    mapped.record_writes();
+    innocent.write(None, DATA, false).await.unwrap();
+    mapped.write_back(0, DATA, false).await.unwrap();
+    let synced = mapped.fsync().await;
+    assert!(
+        matches!(synced, Err(Error::Refused(FsError::QuotaOfBytes { .. }))),
+        "{synced:?}"
+    );
+    innocent.fsync().await.unwrap();
+
+    let theirs = cluster.client().await;
+    let conflicts = theirs.lookup(ROOT, &name("dfs-conflicts")).await.unwrap();
+    let mut copy = conflicts.inode;
+    for _ in ["writer", "top", "mapped"] {
+        let entries = theirs.readdir(copy, 0, 9, true).await.unwrap().entries;
+        assert_eq!(entries.len(), 1);
+        copy = entries[0].attr.as_ref().unwrap().inode;
+    }
+    assert!(content(&theirs, copy).await == DATA);
+    assert_eq!(theirs.getxattr(copy, label).await, Ok(value));
+    let alarms = cluster.cluster.status().await.alarms;
+    assert!(format!("{alarms:?}").contains("/top/mapped"), "{alarms:?}");
 }
 
 #[tokio::test]
