@@ -1,5 +1,6 @@
 //! State shared by all files of a client: connections, caches and the dirty-byte budget.
 
+use super::bursts::Bursts;
 use crate::{
     cache::{Attrs, Demands, Listings, Misses, NegativeCache, Rewrites},
     cache_holder::CacheHolder,
@@ -51,6 +52,7 @@ pub(crate) struct Core {
     pub(crate) negative_cache: NegativeCache,
     pub(crate) listings: Listings,
     pub(crate) rewrites: Mutex<Rewrites>,
+    pub(crate) bursts: Mutex<Bursts>,
     pub(crate) misses: Mutex<Misses>,
     /// The use that programs have lately made of read-ahead.
     pub(crate) habits: Arc<Mutex<Habits>>,
@@ -130,6 +132,7 @@ impl Core {
             negative_cache: NegativeCache::new(master.lease.clone()),
             listings: Listings::new(master.lease.clone()),
             rewrites: Mutex::default(),
+            bursts: Mutex::default(),
             habits: Arc::default(),
             misses: Mutex::default(),
             gate: RwLock::default(),

@@ -13,6 +13,7 @@ use crate::{
     file::table::journals,
     fs::{Dfs, handle::OpenFile, stalled::Origin},
     link::{Reply, Source, ask},
+    program::Program,
 };
 use bytes::Bytes;
 use dfs_proto::{
@@ -239,10 +240,14 @@ impl Dfs {
             }
             Ok(self.learn(attr, source))
         };
-        match self
-            .defer(parent, &change, |_, reply| learn(Ok(reply)))
-            .await?
-        {
+        let deferred = match self.is_lone(parent, name, &change)? {
+            true => None,
+            false => {
+                self.defer(parent, &change, |_, reply| learn(Ok(reply)))
+                    .await?
+            }
+        };
+        match deferred {
             Some(attr) => Ok(attr),
             None => {
                 let session = self.core.master.session().await?;
@@ -253,6 +258,18 @@ impl Dfs {
                 learn(self.core.master.change(&session, change).await)
             }
         }
+    }
+
+    /// Whether a [`Program`] creates a name outside a burst. It may rely on the failure of every other
+    /// creation of that name, which only the master can promise.
+    fn is_lone(&self, parent: InodeId, name: &Name, change: &Change) -> Result<bool, Error> {
+        let (bursts, now) = (&self.core.bursts, self.now());
+        let is_lone = Program::current()
+            .is_some_and(|program| !bursts.lock().begin(program.id, (parent, name), now));
+        if is_lone {
+            self.core.master.lost.check_program(change)?;
+        }
+        Ok(is_lone)
     }
 
     /// Fails for a file whose content may be incomplete, once. Such a file must not replace a good
@@ -279,6 +296,12 @@ impl Dfs {
         };
         self.core.master.lost.take_rename(parent, name);
         let (now, named) = (self.now(), Some(attr.inode));
+        if let Some(program) = Program::current() {
+            self.core
+                .bursts
+                .lock()
+                .note(program.id, (parent, name), now);
+        }
         self.core.negative_cache.changed(&dir, Some(name));
         let attrs = &self.core.attrs;
         attrs.learn_name(parent, name, named, source, now);

@@ -248,7 +248,10 @@ impl Adapter {
                 return Ok((dfs.create_unnamed(asked.inode, mode, caller).await?, true));
             };
             loop {
-                match dfs.create(asked.inode, &name, mode, caller).await {
+                match dfs
+                    .create_as((asked.inode, &name), mode, caller, exclusive)
+                    .await
+                {
                     Err(Error::Refused(FsError::Exists)) if !exclusive => {}
                     created => return Ok((created?, true)),
                 }

@@ -25,6 +25,17 @@ impl Dfs {
         mode: u16,
         caller: Caller,
     ) -> Result<(Attr, Arc<OpenFile>), Error> {
+        self.create_as((parent, name), mode, caller, false).await
+    }
+
+    /// Like [`Dfs::create`]. If it `is_exclusive` (O_EXCL), it is deferred only amid a burst of creations.
+    pub async fn create_as(
+        &self,
+        (parent, name): (InodeId, &Name),
+        mode: u16,
+        caller: Caller,
+        is_exclusive: bool,
+    ) -> Result<(Attr, Arc<OpenFile>), Error> {
         let change = Change::Make {
             parent,
             name: name.clone(),
@@ -49,16 +60,19 @@ impl Dfs {
             self.core.attrs.learn_place(created.0.inode, parent, name);
             Ok(created)
         };
-        let is_shared = draft::current(&self.core).is_some() && self.is_hot(parent);
-        draft::lease_ids(&self.core, parent, is_shared).await?;
-        let deferred = self.defer(parent, &change, |session, reply| learn(session, Ok(reply)));
-        if let Some(created) = deferred.await? {
+        let is_lone = self.is_lone(parent, name, &change)? && is_exclusive;
+        let gets_lease = draft::current(&self.core).is_some() && (is_lone || self.is_hot(parent));
+        draft::lease_ids(&self.core, parent, gets_lease).await?;
+        let learn_deferred = |session: &Arc<Session>, reply| learn(session, Ok(reply));
+        if !is_lone && let Some(created) = self.defer(parent, &change, learn_deferred).await? {
             return Ok(created);
         }
         let session = self.core.master.session().await?;
-        if !is_shared {
+        if !gets_lease {
             return learn(&session, self.core.master.change(&session, change).await);
         }
+        // The master must know the directory before this create follows a batch.
+        self.core.master.drain(&session, Some(parent)).await?;
         let generation = session.window.lock().leases.generation();
         let made = Box::pin(self.core.master.create(&session, change)).await;
         if let Ok((
@@ -150,6 +164,7 @@ impl Dfs {
             Ok(made)
         };
         if may_defer
+            && !self.is_lone(parent, name, &change)?
             && let Some(made) = self
                 .defer(parent, &change, |_, reply| learn(Ok(reply)))
                 .await?

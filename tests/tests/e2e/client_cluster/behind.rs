@@ -3,7 +3,7 @@
 //! The daemons share the test's thread, so a change that returns without yielding was deferred.
 
 use super::{CALLER, Cluster, acquire::until_acquired, bytes, name};
-use dfs_client::{Dfs, Error, OpenHow};
+use dfs_client::{Dfs, Error, OpenHow, Program};
 use dfs_proto::{
     attr::{Attr, FileKind, SetAttr, SetTime},
     change::{Caller, Make, RenameMode},
@@ -262,6 +262,44 @@ pub(super) fn deferred<T>(change: impl Future<Output = Result<T, Error>>) -> T {
         .now_or_never()
         .expect("the change is deferred")
         .unwrap()
+}
+
+#[tokio::test]
+async fn a_program_claims_a_name_at_the_master_except_in_a_burst() {
+    let cluster = Cluster::simulated().await;
+    let ours = writer(&cluster).await;
+    let top = warm(&ours, "top").await;
+    let file = put(&ours, top, "file", b"").await.unwrap();
+    for (id, call) in (1..).zip(["mkdir", "link", "symlink", "create"]) {
+        Program::enter(Some(Program { id, uid: 7, gid: 8 }));
+        for number in 0..10 {
+            let new = name(&format!("{call}-{number}"));
+            let make = |what| ours.make(top, &new, what, 0o755, CALLER);
+            let mut made = Box::pin(async {
+                match call {
+                    "mkdir" => make(Make::Directory).await.map(drop),
+                    "symlink" => make(Make::Symlink("host".into())).await.map(drop),
+                    "link" => ours.link(file, top, &new).await.map(drop),
+                    _ => ours
+                        .create_as((top, &new), 0o644, CALLER, true)
+                        .await
+                        .map(drop),
+                }
+            });
+            let deferred = (&mut made).now_or_never();
+            assert_eq!(deferred, (number >= 8).then_some(Ok(())), "{new}");
+            if deferred.is_none() {
+                made.await.unwrap();
+            }
+        }
+    }
+    Program::enter(Some(Program {
+        id: 9,
+        uid: 7,
+        gid: 8,
+    }));
+    deferred(put(&ours, top, "not exclusive", b""));
+    Program::enter(None);
 }
 
 #[tokio::test]

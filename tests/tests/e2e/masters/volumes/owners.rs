@@ -18,7 +18,7 @@ calls = {
     "create": lambda: os.fsync(os.open("in/new", os.O_WRONLY | os.O_CREAT)),
     "remove": lambda: os.unlink("in/log"),
     "other": lambda: (os.write(other, b"x"), os.fsync(other)),
-    "late": lambda: (os.pwrite(log, b"late!!", 0), os.mkdir("in/late"), os.write(other, b"late")),
+    "late": lambda: (os.pwrite(log, b"late!!", 0), open("in/late", "w").close(), os.write(other, b"late")),
 }
 while True:
     worked = []

@@ -183,7 +183,7 @@ mod waiting {
         });
         let [a, b] = cluster.paths();
         shell::ok(&format!("cd {b:?}; mkdir from to; touch from/0; sync ."));
-        // One process makes all changes before the first batch can fail.
+        // One process makes all changes in a burst, before the first batch can fail.
         let script = r#"
 import os, signal, sys
 def put(path):
@@ -192,6 +192,8 @@ def put(path):
 os.mkdir("new")
 put("new/first")
 os.fsync(os.open("new/first", os.O_RDONLY))
+for number in range(8):
+    os.mkdir(f"burst{number}")
 for minion in sys.argv[1:]:
     os.kill(int(minion), signal.SIGSTOP)
 os.makedirs("new/tree/below")
