@@ -548,7 +548,11 @@ mod tests {
     #[test]
     fn a_program_that_ignores_a_failed_removal_cannot_publish_its_result() {
         let (losses, parent, name) = (Losses::default(), InodeId::ROOT, Name::new(b"a").unwrap());
-        losses.0.lock().programs.push((7, InodeId(9)));
+        losses.0.lock().guard(Guard {
+            program: 7,
+            subject: InodeId(9),
+            stops: Stops::Any,
+        });
         Program::enter(Some(Program {
             id: 7,
             uid: 0,
