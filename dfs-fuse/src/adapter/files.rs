@@ -188,38 +188,34 @@ impl Adapter {
             let bypasses = may_bypass && (is_direct || dfs.may_shrink(&opened.attr) || grows());
             Ok((opened, keeps, bypasses, invalidator))
         };
-        self.answers.later(
-            asked,
-            reply,
-            work,
-            move |reply, (opened, keeps, bypasses, invalidator)| {
-                let mut flags = FopenFlags::empty();
-                flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
-                flags.set(FopenFlags::FOPEN_DIRECT_IO, bypasses);
-                let direct = bypasses || bypasses_page_cache(how_opened);
-                flags |= direct_flags(how_opened);
-                // A read-only handle needs no FLUSH, unless its close may have to release locks.
-                let may_be_locked = opened.file.may_be_locked();
-                flags.set(FopenFlags::FOPEN_NOFLUSH, reads_only && !may_be_locked);
-                let held = HeldFile {
-                    file: opened.file,
-                    synced,
-                    direct,
-                    counted,
-                    runs,
-                    writes,
-                    updates: is_updated(how_opened),
-                    flushes: !flags.contains(FopenFlags::FOPEN_NOFLUSH),
-                    begins: AtomicBool::new(!keeps),
-                    opener: retries::thread(),
-                    has_no_turn: false.into(),
-                    has_joined: false.into(),
-                    truncations: opened.attr.truncations.into(),
-                };
-                record_appends(&held.file, how_opened);
-                reply.opened(files.hold(held, &invalidator), flags);
-            },
-        );
+        self.answers.later(asked, reply, work, move |reply, found| {
+            let (opened, keeps, bypasses, invalidator) = found;
+            let mut flags = FopenFlags::empty();
+            flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
+            flags.set(FopenFlags::FOPEN_DIRECT_IO, bypasses);
+            let direct = bypasses || bypasses_page_cache(how_opened);
+            flags |= direct_flags(how_opened);
+            // A read-only handle needs no FLUSH, unless its close may have to release locks.
+            let may_be_locked = opened.file.may_be_locked();
+            flags.set(FopenFlags::FOPEN_NOFLUSH, reads_only && !may_be_locked);
+            let held = HeldFile {
+                file: opened.file,
+                synced,
+                direct,
+                counted,
+                runs,
+                writes,
+                updates: is_updated(how_opened),
+                flushes: !flags.contains(FopenFlags::FOPEN_NOFLUSH),
+                begins: AtomicBool::new(!keeps),
+                opener: retries::thread(),
+                has_no_turn: false.into(),
+                has_joined: false.into(),
+                truncations: opened.attr.truncations.into(),
+            };
+            record_appends(&held.file, how_opened);
+            reply.opened(files.hold(held, &invalidator), flags);
+        });
     }
 
     /// Creates and opens a file; without a name for O_TMPFILE.
