@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// The longest timeout, and so the longest time for which a locked directory delays another mount.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(1);
@@ -78,6 +79,16 @@ fn hash(parent: InodeId, name: &Name) -> u64 {
     let mut hasher = DefaultHasher::new();
     (parent, name).hash(&mut hasher);
     hasher.finish()
+}
+
+/// The expiry of some entries of one directory, which a thread has asked for.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) parent: InodeId,
+    pub(super) names: Vec<Name>,
+    /// The time by which the entries have timed out.
+    pub(super) until: Instant,
+    pub(super) done: CancellationToken,
 }
 
 /// The entries that the kernel may use without a request.

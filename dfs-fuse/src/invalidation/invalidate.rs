@@ -12,11 +12,11 @@ mod directories;
 mod names;
 mod sizes;
 
-use self::names::Job;
 use super::{
     appenders::Appenders,
     call::Call,
     drain::drain,
+    entries::Job,
     expiries::{self, Wait},
     kernel::Kernel,
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},

@@ -6,6 +6,7 @@
 
 use super::{Invalidator, Shared};
 use crate::invalidation::{
+    entries::Job,
     expiries::{self, Wait},
     replied::APPLY_DELAY,
     threads::{Proof, Receiver},
@@ -19,16 +20,6 @@ use tokio_util::sync::CancellationToken;
 
 /// A recall that has waited this long for a timeout makes the mount cache fewer names.
 const STALL: Duration = Duration::from_millis(100);
-
-/// The expiry of some entries of one directory.
-#[derive(Debug)]
-pub(super) struct Job {
-    pub(super) parent: InodeId,
-    pub(super) names: Vec<Name>,
-    /// The time by which the entries have timed out.
-    until: Instant,
-    done: CancellationToken,
-}
 
 impl Invalidator {
     /// Records the capabilities that the kernel offers.
