@@ -71,16 +71,13 @@ const NANOS: Units = &[
 
 /// Bytes: `4096`, `64KiB` or `64k` (both 65,536), `1.5GB` (1,500,000,000). Case does not matter.
 pub fn parse_bytes(text: &str) -> Result<u64, UnitError> {
-    let decimals = text.trim().split_once('.').map_or("", |parts| parts.1);
-    if decimals.parse::<u128>().is_ok_and(|decimals| decimals > 0) {
-        return Err(UnitError::Fraction(text.trim().to_owned()));
+    let names = "B, KiB, MiB, GiB, TiB, kB, MB, GB, TB";
+    let (bytes, text) = (parse(text, BYTES, "256MiB", names)?, text.trim());
+    let decimals = text.split_once('.').map_or("", |parts| parts.1);
+    match decimals.parse::<u128>() {
+        Ok(1..) => Err(UnitError::Fraction(text.to_owned())),
+        _ => Ok(bytes),
     }
-    parse(
-        text,
-        BYTES,
-        "256MiB",
-        "B, KiB, MiB, GiB, TiB, kB, MB, GB, TB",
-    )
 }
 
 /// The prefixes of rates in bits. As on links, they are decimal unless they have an `i`.
