@@ -80,11 +80,8 @@ impl Adapter {
                 Box::pin(invalidator.drop_padding(asked.inode, attr.size, || false)).await;
             }
             if for_size || is_padded {
-                invalidator
-                    .raise_size((asked.inode, &looking), || {
-                        dfs.cache_grant().size(asked.inode)
-                    })
-                    .await;
+                let newest = || dfs.cache_grant().size(asked.inode);
+                invalidator.raise_size(&looking, newest).await;
             }
             Ok((attr, looking))
         };

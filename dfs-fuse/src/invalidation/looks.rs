@@ -128,7 +128,7 @@ pub(crate) struct RequestTracker {
 #[derive(Debug)]
 pub(crate) struct TrackedRequest {
     looks: RequestTracker,
-    inode: InodeId,
+    pub(super) inode: InodeId,
     asks: Asks,
     number: u64,
     invalidations: u64,

@@ -92,11 +92,11 @@ impl Invalidator {
     /// Raises the kernel's size of a file to the `newest` one, if there is any, before the reply to `request`.
     pub(crate) async fn raise_size(
         &self,
-        (inode, request): (InodeId, &TrackedRequest),
+        request: &TrackedRequest,
         newest: impl Fn() -> Option<u64>,
     ) {
         // A page that was read without a lease may be older than that size.
-        let until = Instant::now() + READS_WAIT;
+        let (inode, until) = (request.inode, Instant::now() + READS_WAIT);
         while self.is_dropping(inode) {
             // The kernel takes the size from the reply instead, unless it will discard that.
             if Instant::now() >= until && !request.is_overtaken() {
