@@ -30,9 +30,9 @@ pub const DATABASE_MARKS: [&[&str]; 7] = [
     // LevelDB, RocksDB and Pebble
     &["LOCK", "CURRENT"],
     // MySQL and MariaDB
-    &["ibdata1"],
+    &["ibdata1", "mysql"],
     // MongoDB
-    &["WiredTiger"],
+    &["WiredTiger", "WiredTiger.wt"],
     // Redis
     &["appendonly.aof.manifest"],
     // Mercurial

@@ -97,11 +97,11 @@ fn remover(
     Ok(remover.map(|remover| Cause::Command(remover.command)))
 }
 
-/// The first mark of the database in a directory, with its inode.
-fn mark_in(
+/// The marks of the database in a directory, with their inodes.
+fn marks_in(
     past: &Past<'_, impl Rows>,
     directory: InodeId,
-) -> Result<Option<(Name, InodeId)>, Damage> {
+) -> Result<Vec<(Name, InodeId)>, Damage> {
     for marks in DATABASE_MARKS {
         let mut found = Vec::new();
         for mark in marks {
@@ -112,7 +112,27 @@ fn mark_in(
             found.push((name, entry.inode));
         }
         if found.len() == marks.len() {
-            return Ok(found.into_iter().next());
+            return Ok(found);
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// The command that has removed a mark of a surviving database. That database is broken, so nothing has
+/// outlived the files of this command.
+fn breaker(
+    read: &impl Rows,
+    sight: &Sight,
+    directory: InodeId,
+    marks: &[(Name, InodeId)],
+) -> Result<Option<Cause>, Damage> {
+    for (name, mark) in marks {
+        let snapshot = sight.latest(read, *mark)?;
+        if snapshot != NOW
+            && tree::present(read, directory, name)?.is_none()
+            && let Some(cause) = remover(&Past { read, snapshot }, sight, (directory, name))?
+        {
+            return Ok(Some(cause));
         }
     }
     Ok(None)
@@ -125,14 +145,16 @@ fn fate_around(
 ) -> Result<Fate, Damage> {
     let read = past.read;
     for _ in 0..DEPTH_MAX {
-        if let Some((name, mark)) = mark_in(past, directory)? {
+        let marks = marks_in(past, directory)?;
+        if let Some((name, mark)) = marks.first().cloned() {
             let snapshot = sight.latest(read, mark)?;
             let last = Past { read, snapshot };
             // A new database may have been created in the emptied directory.
             let both = tree::present(read, directory, &name)?.zip(tree::linked(&last, mark)?);
             let is_replaced = both.is_some_and(|((_, now), old)| !tree::is_back(&now, &old));
             return Ok(match () {
-                () if snapshot == NOW || is_replaced => Fate::Continued(None),
+                () if is_replaced => Fate::Continued(None),
+                () if snapshot == NOW => Fate::Continued(breaker(read, sight, directory, &marks)?),
                 () if snapshot > past.snapshot => {
                     Fate::Continued(remover(&last, sight, (directory, &name))?)
                 }

@@ -79,6 +79,18 @@ fn since_rolls_back_no_repository_and_no_database_of_several_files() {
 }
 
 #[test]
+fn since_repairs_a_repository_that_rm_has_broken_and_ignores_a_stray_name() {
+    let cluster = Cluster::without_snapshots();
+    run(
+        &cluster,
+        r#"git init -q --template= -b main repo; git -C repo -c user.name=a -c user.email=a@b commit -q --allow-empty -m only
+        touch ibdata1 thesis; dfs snapshot create; apart rm thesis; rm -r repo/.git/{HEAD,refs,config}
+        dfs undo . --since 1h; says only git -C repo log --format=%s; [ -e thesis ]"#,
+    );
+    cluster.end();
+}
+
+#[test]
 fn since_mixes_no_emptied_database_into_its_successor_and_restores_a_named_file() {
     let cluster = Cluster::without_snapshots();
     run(
