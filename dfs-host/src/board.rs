@@ -65,11 +65,6 @@ impl<T> Board<T> {
         rows.map(aged).collect()
     }
 
-    /// Whether any operation in flight passes `test`.
-    pub fn any(&self, test: impl Fn(&T) -> bool) -> bool {
-        self.rows.lock().all.values().any(|(_, what)| test(what))
-    }
-
     /// Returns the number of rows that were ever written.
     pub fn written(&self) -> u64 {
         self.rows.lock().next

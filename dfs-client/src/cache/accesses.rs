@@ -103,6 +103,14 @@ impl Accesses {
         noted.unreported.remove(&inode);
     }
 
+    /// Drops an update that the master has, once no cached attributes need it.
+    pub(crate) fn forget_reported(&self, inode: InodeId) {
+        let mut noted = self.noted.lock();
+        if !noted.unreported.contains(&inode) {
+            noted.by_inode.pop(&inode);
+        }
+    }
+
     /// Whether all updates have been reported to the master.
     pub(crate) fn are_reported(&self) -> bool {
         self.noted.lock().unreported.is_empty()

@@ -274,9 +274,12 @@ impl Attrs {
         for inode in old.into_iter().filter(|inode| !is_held(*inode)) {
             let mut inodes = self.inodes.lock();
             if inodes.peek(&inode).is_some_and(is_old)
-                && let Some(known) = inodes.pop(&inode).filter(|known| known.attr.links > 0)
+                && let Some(known) = inodes.pop(&inode)
             {
-                self.fingerprints.lock().add(&known);
+                self.accesses.forget_reported(inode);
+                if known.attr.links > 0 {
+                    self.fingerprints.lock().add(&known);
+                }
             }
         }
     }
