@@ -118,8 +118,8 @@ impl File {
         let range = FileRange::of(part.from, part.len.min(COPY_BYTES));
         let bytes = source.read(range, Use::Once, false).await?;
         if !bytes.is_empty() {
-            self.write(Some(part.at), &bytes, part.kill_privileges, &|| false)
-                .await?;
+            let how = (part.kill_privileges, false);
+            self.write(Some(part.at), &bytes, how, &|| false).await?;
             // Make the copy visible to other clients at once, like a clone.
             self.flush().await?;
         }

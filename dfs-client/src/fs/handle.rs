@@ -326,6 +326,19 @@ impl OpenFile {
         kill_privileges: bool,
         gives_up: impl Fn() -> bool + Sync,
     ) -> Result<u64, Error> {
+        self.write_as(offset, data, (kill_privileges, false), gives_up)
+            .await
+    }
+
+    /// Like [`OpenFile::write_unless`]. If it `is_synced` (O_SYNC), the caller reports the error of the next
+    /// [`OpenFile::fsync`] as that of this write. Bytes that a full disk refuses then need not wait for space.
+    pub async fn write_as(
+        &self,
+        offset: Option<u64>,
+        data: &[u8],
+        (kill_privileges, is_synced): (bool, bool),
+        gives_up: impl Fn() -> bool + Sync,
+    ) -> Result<u64, Error> {
         if self.file.would_repeat_times() {
             // Errors are recorded on the file, and a timeout must not fail this write.
             let _ = Box::pin(self.in_time("a write", self.file.flush())).await;
@@ -337,7 +350,7 @@ impl OpenFile {
             let gives_up = || number == 0 && gives_up();
             let wrote = self
                 .file
-                .write(place, part, kill_privileges, &gives_up)
+                .write(place, part, (kill_privileges, is_synced), &gives_up)
                 .await?;
             first = first.or(Some(wrote));
         }

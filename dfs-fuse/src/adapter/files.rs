@@ -441,7 +441,11 @@ impl Adapter {
         let work = async move {
             clear_set_group(outsider).await?;
             let gives_up = || caller::is_asked_to_end(thread);
-            match held.file.write_unless(place, &data, kill, gives_up).await {
+            match held
+                .file
+                .write_as(place, &data, (kill, sync), gives_up)
+                .await
+            {
                 Ok(at) if written.is_in_cache(at) => {}
                 outcome => written.correct(outcome).await?,
             }

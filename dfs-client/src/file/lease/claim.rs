@@ -46,12 +46,12 @@ impl File {
     }
 
     /// Reserves dirty-byte budget, acquires the write lease and calls [`File::put`]. Returns the
-    /// offset written.
+    /// offset written. If it `is_synced`, the caller's program learns of a later refusal.
     pub(crate) async fn write(
         self: &Arc<Self>,
         offset: Option<u64>,
         data: &[u8],
-        kill_privileges: bool,
+        (kill_privileges, is_synced): (bool, bool),
         gives_up: &(dyn Fn() -> bool + Sync),
     ) -> Result<u64, Error> {
         let len = u32::try_from(data.len()).expect("at most a few MiB");
@@ -100,7 +100,7 @@ impl File {
                 may = self.may_write();
                 continue;
             }
-            let kind = if write_through {
+            let kind = if write_through || is_synced {
                 Put::WriteThrough
             } else {
                 Put::Write
