@@ -96,7 +96,9 @@ mod waiting_as_root {
         start(&a, "master");
         obey(&a, kind::IDENTITIES_UNCONFIRMED, "confirm");
         await_kind(&a, kind::MINION_DEAD, true);
-        names_the_lost(&a, &printed(&a, kind::BLOCKS_UNREADABLE, "check"));
+        let alarm = await_kind(&a, kind::BLOCKS_UNREADABLE, true).expect("is present");
+        assert!(alarm["remedy"].to_string().contains("Remove nothing yet"));
+        names_the_lost(&a, "dfs check --quick");
         a.ok(
             "grep '^1 file cannot be read until' said; timeout 2 dfs cat /numbers || test $? = 124",
         );

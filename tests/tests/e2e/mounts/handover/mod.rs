@@ -85,8 +85,9 @@ fn all_state_survives(cluster: &mut Cluster, replace: fn(&mut Cluster)) {
         flagged("pinned", libc::O_PATH),
         flagged("", libc::O_TMPFILE),
     );
+    // A removal is sure to pin a file only while that is open.
     shell::ok(&format!(
-        "cd {here:?}; cat pinned cached > /dev/null; rm removed pinned"
+        "cd {here:?}; cat cached > /dev/null; rm removed pinned 3< pinned"
     ));
     let mut mapping = kernel::Mapping::new(&mapped, 4096).expect("succeeds");
     let mut listing = fs::read_dir(here.join("many")).expect("succeeds");
