@@ -317,7 +317,7 @@ impl Sight {
         file: (u32, InodeId),
     ) -> Result<bool, Damage> {
         let is_own = |row: &InodeRow| self.user.as_ref().is_none_or(|user| user.uid == row.uid);
-        // A symbolic link has mode 777, although nobody can change it.
+        // A symbolic link has mode 777, although its target cannot change.
         let row = self.granting(read, file, User::WRITE)?;
         if row.is_some_and(|row| row.kind != FileKind::Symlink || is_own(&row)) {
             return Ok(true);
