@@ -256,7 +256,6 @@ impl<R: Rows> Reading<'_, R> {
         })
     }
 
-    /// Like the mode, an ACL needs no permission.
     /// The names and values of the extended attributes and ACLs that the user may read.
     pub(super) fn xattrs(&self, found: &Found) -> Result<Vec<Bytes>, FsError> {
         let names = self.xattr(found, None)?;
@@ -267,18 +266,27 @@ impl<R: Rows> Reading<'_, R> {
         values.chain([Ok(names.clone())]).collect()
     }
 
+    /// Like the mode, an ACL needs no permission.
     fn xattr(&self, found: &Found, name: Option<&[u8]>) -> Result<Bytes, FsError> {
         let is_readable = self.allows(found, LIST)?;
-        let is_shown = |name: &[u8]| is_readable || AclKind::of(name).is_some();
+        let is_shown = |name: &[u8], row: &XattrRow| -> Result<bool, Damage> {
+            let is_withheld = self
+                .sight
+                .withholds(self.past.read, (found.inode, name), row)?;
+            Ok(is_readable && !is_withheld || AclKind::of(name).is_some())
+        };
         if let Some(name) = name {
-            let valid = Some(name).filter(|name| name.len() <= 255 && is_shown(name));
+            let valid = Some(name).filter(|name| name.len() <= 255);
             let row = valid.map(|name| self.past.row::<XattrRow>((found.inode, name)));
-            return Ok(row.transpose()?.flatten().ok_or(FsError::NoAttribute)?.0);
+            return match row.transpose()?.flatten() {
+                Some(row) if is_shown(name, &row)? => Ok(row.0),
+                _ => Err(FsError::NoAttribute),
+            };
         }
         let mut names = Vec::new();
         for one in self.past.all::<XattrRow>(all::xattrs(found.inode))? {
             if let Key::Xattr { name, .. } = one.key()
-                && is_shown(name)
+                && is_shown(name, &one.row)?
             {
                 names.extend(name.iter().chain(&[0]));
             }

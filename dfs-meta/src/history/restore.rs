@@ -11,7 +11,8 @@ use crate::{
     quota::{self, account::Growth},
     tables::{
         key::{Key, all},
-        past::Past,
+        level::{self, Level},
+        past::{Past, PastRow},
         rows::{Body, ExtentRow, InlineRow, InodeRow, Running, UndoRow, VolumeRow, XattrRow},
         txn::{Rows, Txn},
         version::End,
@@ -292,6 +293,33 @@ fn name(
     Ok(true)
 }
 
+/// Copies the extended attributes of `source`. A clone gets only those that its user could read in the snapshot.
+fn copy_xattrs(
+    txn: &mut Txn<'_>,
+    request: &UndoRequest,
+    (source, xattrs): (InodeId, &[PastRow<XattrRow>]),
+    (inode, row): (InodeId, &mut InodeRow),
+) -> Result<(), FsError> {
+    // The log has no groups of the user, so none counts.
+    let (gid, groups) = (u32::MAX, Vec::new());
+    let cloner = request.user.filter(|_| request.new_name.is_some());
+    let cloner = cloner.map(|uid| User { uid, gid, groups });
+    for xattr in xattrs {
+        let Key::Xattr { name, .. } = xattr.key() else {
+            continue;
+        };
+        if let Some(user) = &cloner
+            && level::has(txn, Level::CLOSED_XATTRS)?
+            && sight::withholds_xattr(txn, (user, true), (source, name), &xattr.row)?
+        {
+            continue;
+        }
+        txn.put((inode, name), &xattr.row);
+        row.xattrs += 1;
+    }
+    Ok(())
+}
+
 /// Copies an inode's attributes and inline bytes, and counts it. The caller writes the row.
 fn copy(
     txn: &mut Txn<'_>,
@@ -335,12 +363,7 @@ fn copy(
         0 => Vec::new(),
         _ => past.all::<XattrRow>(all::xattrs(source.inode))?,
     };
-    for xattr in &xattrs {
-        if let Key::Xattr { name, .. } = xattr.key() {
-            txn.put((one.inode, name), &xattr.row);
-            row.xattrs += 1;
-        }
-    }
+    copy_xattrs(txn, request, (source.inode, &xattrs), (one.inode, &mut row))?;
     *rows += xattrs.len();
     if let Some(InlineRow(bytes)) = bytes {
         inline::set(txn, one.inode, &mut row, bytes);

@@ -86,6 +86,25 @@ pub(super) fn may_change(
     Ok(!is_guarded && allows(&now, (user, true), (inode, row), User::WRITE | User::SEARCH)?)
 }
 
+/// Whether an old extended attribute has since been removed or changed, and the user may not change its inode.
+pub(super) fn withholds_xattr(
+    read: &impl Rows,
+    user: (&User, bool),
+    (inode, name): (InodeId, &[u8]),
+    old: &XattrRow,
+) -> Result<bool, Damage> {
+    let now = Past {
+        read,
+        snapshot: NOW,
+    };
+    // The rule for the removed inode itself covers its attributes.
+    let Some(row) = tree::linked(&now, inode)?.filter(|_| AclKind::of(name).is_none()) else {
+        return Ok(false);
+    };
+    Ok(now.row::<XattrRow>((inode, name))?.as_ref() != Some(old)
+        && !allows(&now, user, (inode, &row), User::WRITE)?)
+}
+
 impl Sight {
     pub(super) fn new(read: &impl Rows, asker: &Asker) -> Result<Sight, Damage> {
         Ok(Sight {
@@ -128,6 +147,18 @@ impl Sight {
     /// The user, if file permissions apply.
     pub(super) fn user(&self) -> Option<&User> {
         self.user.as_ref()
+    }
+
+    /// [`withholds_xattr`] for this caller.
+    pub(super) fn withholds(
+        &self,
+        read: &impl Rows,
+        attribute: (InodeId, &[u8]),
+        old: &XattrRow,
+    ) -> Result<bool, Damage> {
+        self.user.as_ref().map_or(Ok(false), |user| {
+            withholds_xattr(read, (user, self.knows_groups), attribute, old)
+        })
     }
 
     fn is_unlimited(&self) -> bool {

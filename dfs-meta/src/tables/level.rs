@@ -46,6 +46,10 @@ impl Level {
     pub const RETURNING_POLICIES: Level = Level(15);
     /// A conflict copy has the extended attributes of its file.
     pub const CONFLICT_XATTRS: Level = Level(15);
+    /// An unnamed file can replace another in one step.
+    pub const UNNAMED_RENAME: Level = Level(15);
+    /// A clone omits the old extended attributes that are closed to its user.
+    pub const CLOSED_XATTRS: Level = Level(15);
     /// The level of this build.
     pub const LATEST: Level = Level(15);
 }

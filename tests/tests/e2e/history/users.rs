@@ -139,6 +139,23 @@ mod as_root {
     }
 
     #[test]
+    fn a_withdrawn_extended_attribute_is_closed_to_mere_readers() {
+        run(
+            r#"install -d -o 1001 www; install -d -o 1003 mine; echo public > www/file; chown 1001 www/file
+            for one in www www/file; do
+                for name in removed edited; do setfattr -n user.$name -v SECRET $one; done; setfattr -n user.same -v public $one
+            done
+            dfs snapshot create s; setfattr -x user.removed www www/file; setfattr -n user.edited -v new www www/file
+            as 1003 dfs clone www mine/copy --at s
+            for one in {.snapshot/s/www,mine/copy}{,/file}; do
+                says 'user.same="public"' as 1003 getfattr -d $one; [[ $out != *SECRET* ]]
+                fails 'No such attribute' as 1003 getfattr -n user.removed $one
+            done
+            says 'user.removed="SECRET"' as 1001 getfattr -d .snapshot/s/www/file"#,
+        );
+    }
+
+    #[test]
     fn no_way_into_the_past_opens_a_withdrawn_version_even_after_an_earlier_read() {
         run(
             r#"install -d -o 1001 www; install -d -o 1003 mine; echo SECRET | tee www/{removed,edited} > www/replaced
