@@ -272,6 +272,23 @@ impl Dfs {
         Ok(is_lone)
     }
 
+    /// Records a new name of the current [`Program`].
+    fn note_created(&self, parent: InodeId, name: &Name) {
+        if let Some(program) = Program::current() {
+            (self.core.bursts.lock()).note(program.id, (parent, name), self.now());
+        }
+    }
+
+    /// Whether the current [`Program`] has recently created this name.
+    fn has_created(&self, parent: InodeId, name: &Name) -> bool {
+        Program::current().is_some_and(|program| {
+            self.core
+                .bursts
+                .lock()
+                .has_created(program.id, (parent, name))
+        })
+    }
+
     /// Fails for a file whose content may be incomplete, once. Such a file must not replace a good
     /// one, or appear under its final name.
     async fn check_complete(&self, attr: &Attr) -> Result<(), Error> {
@@ -296,12 +313,7 @@ impl Dfs {
         };
         self.core.master.lost.take_rename(parent, name);
         let (now, named) = (self.now(), Some(attr.inode));
-        if let Some(program) = Program::current() {
-            self.core
-                .bursts
-                .lock()
-                .note(program.id, (parent, name), now);
-        }
+        self.note_created(parent, name);
         self.core.negative_cache.changed(&dir, Some(name));
         let attrs = &self.core.attrs;
         attrs.learn_name(parent, name, named, source, now);

@@ -44,11 +44,11 @@ impl Dfs {
             mode,
         };
         let learn = |renamed| self.renamed((parent, name), (new_parent, new_name), mode, renamed);
-        if self
-            .defer(parent, &change, |_, reply| learn(Ok((reply, None))))
-            .await?
-            .is_some()
-        {
+        // A program claims a job by renaming another one's file, and a name by a rename that replaces nothing.
+        let is_claim = mode == RenameMode::NoReplace || !self.has_created(parent, name);
+        let is_lone = is_claim && self.is_lone(new_parent, new_name, &change)?;
+        let learn_deferred = |_: &_, reply| learn(Ok((reply, None)));
+        if !is_lone && self.defer(parent, &change, learn_deferred).await?.is_some() {
             return Ok(());
         }
         self.release_entry(parent, name);
@@ -117,6 +117,7 @@ impl Dfs {
             return Err(Error::Unfitting("to Rename".to_owned()));
         };
         let (now, named) = (self.now(), Some(attr.inode));
+        self.note_created(new_parent, new_name);
         let negative_cache = &self.core.negative_cache;
         if parent != new_parent {
             // An exchange adds no name to the source directory.

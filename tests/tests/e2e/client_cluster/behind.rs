@@ -270,7 +270,12 @@ async fn a_program_claims_a_name_at_the_master_except_in_a_burst() {
     let ours = writer(&cluster).await;
     let top = warm(&ours, "top").await;
     let file = put(&ours, top, "file", b"").await.unwrap();
-    for (id, call) in (1..).zip(["mkdir", "link", "symlink", "create"]) {
+    for number in 0..10 {
+        put(&ours, top, &format!("job-{number}"), b"")
+            .await
+            .unwrap();
+    }
+    for (id, call) in (1..).zip(["mkdir", "link", "symlink", "create", "rename"]) {
         Program::enter(Some(Program { id, uid: 7, gid: 8 }));
         for number in 0..10 {
             let new = name(&format!("{call}-{number}"));
@@ -280,6 +285,10 @@ async fn a_program_claims_a_name_at_the_master_except_in_a_burst() {
                     "mkdir" => make(Make::Directory).await.map(drop),
                     "symlink" => make(Make::Symlink("host".into())).await.map(drop),
                     "link" => ours.link(file, top, &new).await.map(drop),
+                    "rename" => {
+                        let job = name(&format!("job-{number}"));
+                        ours.rename(top, &job, top, &new, RenameMode::Replace).await
+                    }
                     _ => ours
                         .create_as((top, &new), 0o644, CALLER, true)
                         .await
@@ -299,6 +308,11 @@ async fn a_program_claims_a_name_at_the_master_except_in_a_burst() {
         gid: 8,
     }));
     deferred(put(&ours, top, "not exclusive", b""));
+    let [own, saved, lock] = ["not exclusive", "saved", "lock"].map(name);
+    deferred(ours.rename(top, &own, top, &saved, RenameMode::Replace));
+    let mut claim = Box::pin(ours.rename(top, &saved, top, &lock, RenameMode::NoReplace));
+    assert_eq!((&mut claim).now_or_never(), None);
+    claim.await.unwrap();
     Program::enter(None);
 }
 

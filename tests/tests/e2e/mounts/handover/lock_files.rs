@@ -61,7 +61,7 @@ fn defers_lock(cluster: &Cluster, folder: &str) -> bool {
     let (folder, master) = (cluster.path().join(folder), cluster.master.pid());
     fs::create_dir(&folder).expect("succeeds");
     // Only a burst of creations is deferred.
-    for number in 0..10 {
+    for number in 0..40 {
         fs::write(folder.join(number.to_string()), "").expect("succeeds");
     }
     fs::File::open(&folder)

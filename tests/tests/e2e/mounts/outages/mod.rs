@@ -192,7 +192,7 @@ def put(path):
 os.mkdir("new")
 put("new/first")
 os.fsync(os.open("new/first", os.O_RDONLY))
-for number in range(8):
+for number in range(40):
     os.mkdir(f"burst{number}")
 for minion in sys.argv[1:]:
     os.kill(int(minion), signal.SIGSTOP)
