@@ -56,6 +56,9 @@ pub enum Error {
     /// The reply does not match the request: a bug in the master or the client.
     #[error("the master's reply does not match the request: {0}")]
     Unfitting(String),
+    /// Another client executes the file, which therefore cannot be written.
+    #[error("inode {0} is a program that runs on another machine")]
+    Running(InodeId),
     /// The caller ended its wait for space. Nothing was written.
     #[error("interrupted while waiting for space")]
     Interrupted,
@@ -79,6 +82,7 @@ impl From<Error> for io::Error {
             Error::Refused(FsError::NotEmpty) => ErrorKind::DirectoryNotEmpty,
             Error::Refused(FsError::Invalid(_)) => ErrorKind::InvalidInput,
             Error::Refused(FsError::Name(_) | FsError::TooLong(_)) => ErrorKind::InvalidFilename,
+            Error::Running(_) => ErrorKind::ExecutableFileBusy,
             Error::Refused(FsError::TooManyLinks) => ErrorKind::TooManyLinks,
             Error::Refused(FsError::FileTooLarge) => ErrorKind::FileTooLarge,
             Error::Refused(FsError::CrossesQuota) => ErrorKind::CrossesDevices,

@@ -12,6 +12,7 @@ pub(crate) mod names;
 pub(crate) mod open;
 mod outage;
 mod past;
+mod programs;
 mod reset;
 mod stalled;
 pub(crate) mod succession;

@@ -13,6 +13,7 @@ pub(crate) fn of(error: &Error) -> Errno {
     match error {
         Error::Refused(refusal) => of_refusal(refusal),
         Error::Interrupted => Errno::EINTR,
+        Error::Running(_) => Errno::ETXTBSY,
         // Not ETIMEDOUT: applications expect EIO, and the log names the cause.
         Error::TimedOut { .. }
         | Error::HandleLost(_)

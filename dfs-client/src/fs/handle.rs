@@ -43,6 +43,8 @@ pub struct OpenFile {
     seen: Mutex<Seen>,
     losses: Mutex<Observer>,
     released: AtomicBool,
+    /// Whether the handle counts among the runners of its file.
+    pub(super) runs: AtomicBool,
     pub(crate) id: u64,
     record: Mutex<Recorded>,
     /// The handle's number in the lock table, assigned at its first lock.
@@ -81,6 +83,7 @@ impl OpenFile {
                 at_all: seen,
             }),
             released: AtomicBool::new(false),
+            runs: AtomicBool::new(false),
             locks_as: OnceLock::new(),
             id,
             record: Mutex::default(),
@@ -476,6 +479,9 @@ impl OpenFile {
         }
         if let Some(number) = self.locks_as.get() {
             self.file.unlock_with(*number);
+        }
+        if self.runs.load(Ordering::Relaxed) {
+            self.file.runners.fetch_sub(1, Ordering::Relaxed);
         }
         self.window.lock().close();
         *self.record.lock() = Recorded::default();

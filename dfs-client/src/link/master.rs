@@ -9,6 +9,7 @@ mod drain;
 mod group;
 mod notices;
 mod past;
+mod programs;
 mod renewal;
 mod stalled;
 mod succession;

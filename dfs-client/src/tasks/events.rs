@@ -37,6 +37,7 @@ pub(super) async fn answer(
     events: Vec<Event>,
     losses: watch::Receiver<u64>,
 ) {
+    report_running(core, table, session, &events).await;
     let Some(forgetting) = give_up(core, table, (session, last), events, &losses).await else {
         return;
     };
@@ -77,6 +78,28 @@ pub(super) async fn commit_all(core: &Core, table: &Table, (session, last): (&Se
     // Under tokio's budget, each poll of all files would advance only 128 of them.
     unconstrained(join_all(files.iter().map(|file| file.commit_for_recall()))).await;
     core.master.committed(session, last).await;
+}
+
+/// Names the contended files that this client executes, because a writer may be asking.
+async fn report_running(core: &Core, table: &Table, session: &Session, events: &[Event]) {
+    let runs = |inode| {
+        table
+            .get(inode)
+            .is_some_and(|file| file.runners.load(Ordering::Relaxed) > 0)
+    };
+    for event in events {
+        if let Event::LockContended(inode) = *event
+            && runs(inode)
+        {
+            // The kernel releases the handle of a program only after its exit.
+            core.cache_holder.deliver_releases().await;
+            if runs(inode)
+                && let Err(error) = Box::pin(core.master.note_running(session, inode)).await
+            {
+                tracing::debug!(%inode, "could not report a running program: {error}");
+            }
+        }
+    }
 }
 
 fn note_rewrites(core: &Core, events: &[Event]) {

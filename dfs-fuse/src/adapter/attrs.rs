@@ -159,6 +159,9 @@ impl Adapter {
             if cut.is_none() {
                 squash.check(asked.inode, Need::Set(&set)).await?;
             }
+            if cut.is_none() && set.size.is_some() {
+                dfs.check_not_running(asked.inode).await?;
+            }
             if owners.is_any() && !requester.is_root() {
                 let known = dfs.getattr_of_open(asked.inode).await?;
                 if !requester.may_change(&known, &owners) {

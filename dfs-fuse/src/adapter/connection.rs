@@ -19,6 +19,9 @@ impl Handles<HeldFile> {
         if held.writes {
             held.file.note_writer(held.updates);
         }
+        if held.runs {
+            held.file.note_running();
+        }
         if held.updates {
             held.file.record_writes();
         }

@@ -536,10 +536,11 @@ impl Adapter {
 
 /// Opens a file for writing, or else only for reading.
 async fn open(dfs: &Dfs, inode: InodeId, writing: Option<OpenHow>) -> Result<Opened, Error> {
-    match writing {
-        Some(how) => dfs.open(inode, how).await,
-        None => dfs.open_to_read(inode).await,
-    }
+    let Some(how) = writing else {
+        return dfs.open_to_read(inode).await;
+    };
+    dfs.check_not_running(inode).await?;
+    dfs.open(inode, how).await
 }
 
 /// Invalidates stale kernel caches on open. Returns whether to set `FOPEN_KEEP_CACHE`.

@@ -49,7 +49,9 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         }
         Asked::Listxattr { session, .. } => (*session, Verb::Listxattr),
         Asked::ReportBad { session, .. } => (*session, Verb::ReportBad),
-        Asked::TestLock { session, .. } => (*session, Verb::TestLock),
+        Asked::TestLock { session, .. }
+        | Asked::IsRunning { session, .. }
+        | Asked::NoteRunning { session, .. } => (*session, Verb::TestLock),
         Asked::AwaitLock { session, .. } => (*session, Verb::AwaitLock),
     })
 }

@@ -1,7 +1,10 @@
 //! The leader's findings about replicas, from block reports and background scans.
 
 use super::{findings::Findings, survey::Survey};
-use dfs_proto::id::{BlockId, MinionId, SessionId};
+use dfs_proto::{
+    id::{BlockId, MinionId, SessionId},
+    session::BadReplica,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
@@ -40,6 +43,18 @@ impl Replicas {
         let is_new = damaged.len() < DAMAGED_MAX && damaged.insert((block, minion));
         drop(damaged);
         self.survey.lock().touch(is_new.then_some(block));
+    }
+
+    /// Records that a client could not read a replica.
+    pub(crate) fn note_report(&self, bad: BadReplica) {
+        let (block, minion, why) = (bad.block, bad.minion, bad.why);
+        if bad.damaged {
+            tracing::warn!(%block, %minion, "a client read damaged bytes: {why}");
+            self.note_damaged(block, minion);
+        } else {
+            tracing::debug!(%block, %minion, "a client could not read: {why}");
+            self.findings.lock().doubt(block);
+        }
     }
 
     /// Whether a replica is known to be damaged.

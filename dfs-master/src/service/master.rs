@@ -536,21 +536,24 @@ impl Master for MasterService {
     ) -> Result<(), FsError> {
         self.check(session).await?;
         limits::bad_replicas(&mut bad);
-        for BadReplica {
-            block,
-            minion,
-            why,
-            damaged,
-        } in bad
-        {
-            if damaged {
-                tracing::warn!(%block, %minion, "a client read damaged bytes: {why}");
-                self.leader.repair.replicas.note_damaged(block, minion);
-            } else {
-                tracing::debug!(%block, %minion, "a client could not read: {why}");
-                self.leader.repair.replicas.findings.lock().doubt(block);
-            }
+        for one in bad {
+            self.leader.repair.replicas.note_report(one);
         }
+        Ok(())
+    }
+
+    async fn is_running(
+        self,
+        _: Context,
+        session: SessionId,
+        inode: InodeId,
+    ) -> Result<bool, FsError> {
+        self.check(session).await?;
+        Ok(self.leader.sessions.is_running(session, inode).await)
+    }
+
+    async fn note_running(self, _: Context, _: SessionId, inode: InodeId) -> Result<(), FsError> {
+        self.leader.sessions.note_running(inode);
         Ok(())
     }
 

@@ -114,7 +114,8 @@ impl Sessions {
         }
     }
 
-    fn holds_any(&self, session: SessionId, files: &[InodeId]) -> bool {
+    /// Whether the log has an open of one of these files.
+    pub(super) fn holds_any(&self, session: SessionId, files: &[InodeId]) -> bool {
         let view = self.reader.view_tables();
         (files.iter()).any(|file| view.has::<OpenRow>((session, *file)).unwrap_or(true))
     }

@@ -18,6 +18,7 @@ mod lapse;
 mod leases;
 mod lock_queues;
 pub(crate) mod locks;
+mod programs;
 mod recall;
 mod remotes;
 mod state;

@@ -4,6 +4,7 @@ use super::{
     claim_queues::ClaimQueues,
     leases::{Leases, ReadLease},
     lock_queues::WaitQueues,
+    programs::REPORTS_MAX,
     remotes::Remotes,
     table::SessionTable,
     watchers::Watchers,
@@ -24,7 +25,7 @@ use dfs_proto::{
 };
 use parking_lot::Mutex;
 use std::{collections::HashMap, ops::ControlFlow, sync::Arc, time::Duration};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, broadcast, watch};
 
 /// The latest reports of sessions about their flushes.
 #[derive(Debug, Default)]
@@ -50,6 +51,8 @@ pub struct Sessions {
     pub(super) flushes: Mutex<FlushReports>,
     /// The recalls that applied commits have not waited for: file, session and event. Locked before `table`.
     pub(super) unawaited: Mutex<Vec<(InodeId, SessionId, u64)>>,
+    /// The files that sessions report as running programs.
+    pub(super) running: broadcast::Sender<InodeId>,
     /// Notified when a change sends recalls, or ends and releases its hold on leases.
     pub change_progress: Notify,
     /// Notified when a session gives up write leases ahead of its acknowledgements.
@@ -111,6 +114,7 @@ impl Sessions {
             remotes: Mutex::default(),
             flushes: Mutex::default(),
             unawaited: Mutex::default(),
+            running: broadcast::Sender::new(REPORTS_MAX),
             change_progress: Notify::new(),
             shared_ahead: Notify::new(),
             proposed_batches: watch::Sender::default(),

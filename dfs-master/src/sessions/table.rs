@@ -338,6 +338,13 @@ impl SessionTable {
             .map(|session_entry| session_entry.known.subscribe())
     }
 
+    /// All open sessions, in order.
+    pub(super) fn all(&self) -> Vec<SessionId> {
+        let mut all = Vec::from_iter(self.session_table.keys().copied());
+        all.sort_unstable();
+        all
+    }
+
     /// The number of open sessions.
     pub fn len(&self) -> usize {
         self.session_table.len()

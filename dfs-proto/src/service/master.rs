@@ -273,4 +273,10 @@ pub trait Master {
 
     /// Inspects or changes the ownership of a volume. A claim may wait for its owner. Needs revision 20.
     async fn volume(session: SessionId, call: VolumeCall) -> Result<Logged<Vec<Tenure>>, FsError>;
+
+    /// Asks the other holders of a file whether they execute it. Needs revision 20.
+    async fn is_running(session: SessionId, inode: InodeId) -> Result<bool, FsError>;
+
+    /// Reports that the session executes a file, before it acknowledges `LockContended`. Needs revision 20.
+    async fn note_running(session: SessionId, inode: InodeId) -> Result<(), FsError>;
 }

@@ -31,7 +31,7 @@ use dfs_proto::{extent::INLINE_BYTES_MAX, session::late::Stamp};
 use parking_lot::Mutex;
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, AtomicU64},
+    atomic::{AtomicBool, AtomicU32, AtomicU64},
 };
 use tokio::{
     sync::Notify,
@@ -101,6 +101,8 @@ pub(crate) struct File {
     pub(crate) is_unused: AtomicBool,
     /// A lock or a recall of the content came after the last other recall.
     pub(crate) is_contended: AtomicBool,
+    /// The handles through which the kernel executes the file.
+    pub(crate) runners: AtomicU32,
     /// The file's position among the upcoming ones until its first read, and otherwise 0.
     pub(crate) upcoming_at: AtomicU64,
 }
@@ -157,6 +159,7 @@ impl File {
             unnamed: AtomicBool::new(false),
             is_unused: AtomicBool::new(false),
             is_contended: AtomicBool::new(false),
+            runners: AtomicU32::new(0),
             upcoming_at: AtomicU64::new(0),
             sync_lane: tokio::sync::Mutex::new(()),
             claiming: tokio::sync::Mutex::new(()),

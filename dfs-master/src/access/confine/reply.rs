@@ -81,8 +81,11 @@ impl Reply<'_> {
             | To::ShareAhead(Err(error))
             | To::Statfs(Err(error))
             | To::Late(Err(error))
+            | To::IsRunning(Err(error))
             | To::AwaitLock(Err(error)) => bounds.outward_error(error),
             To::AwaitLock(Ok(_))
+            | To::IsRunning(Ok(_))
+            | To::NoteRunning(_)
             | To::Watch(_)
             | To::Distances(_)
             | To::EpochTimes(_)

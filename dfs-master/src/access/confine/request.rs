@@ -122,9 +122,10 @@ impl Bounds<'_> {
             Call::View { inode, .. }
             | Call::Locate { inode, .. }
             | Call::Readdir { inode, .. }
+            | Call::NoteRunning { inode, .. }
             | Call::TestLock { inode, .. }
             | Call::AwaitLock { inode, .. } => (inode, Need::Read),
-            Call::Claim { inode, .. } => (inode, Need::Write),
+            Call::Claim { inode, .. } | Call::IsRunning { inode, .. } => (inode, Need::Write),
         };
         self.admit(inode, need)?;
         Ok(Some(*inode))

@@ -81,7 +81,7 @@ permit! { MasterRequest, MasterResponse,
         Locate, Unsynced, Readdir, Readlink, Getxattr, Listxattr, Statfs, ReportBad, TestLock,
         AwaitLock, Batch, ShortenLeases, Acquire, Holdings, Late, Confirm, DescribeMount, Past, Pin,
         Watch, Survey, Distances, EpochTimes, ReportUsers, SquashesRoot, Permissions, RenameAndOpen,
-        Preview, Hold, Revalidate, ShareAhead, Create, BriefEvents, Volume,
+        Preview, Hold, Revalidate, ShareAhead, Create, BriefEvents, Volume, IsRunning, NoteRunning,
     ],
 }
 

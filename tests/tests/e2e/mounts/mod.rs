@@ -15,6 +15,7 @@ mod killed;
 mod locks;
 mod moves;
 mod outages;
+mod programs;
 mod quotas;
 mod sharing;
 mod syncs;

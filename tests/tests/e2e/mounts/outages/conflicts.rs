@@ -42,7 +42,11 @@ fn a_writer_lists_takes_and_discards_its_files_and_sync_fails_until_then() {
         assert!(!shell::run(&format!("sync -f {path:?}")).status.success());
     }
     assert!(!succeeds("sync .") && succeeds("reload .") && !succeeds("sync ."));
-    assert!(shell::ok(&line("status")).contains("/gone, /text, /unwanted"));
+    let status = shell::ok(&line("status"));
+    assert!(
+        status.contains("\nweakened: ") && status.contains("/gone, /text, /unwanted"),
+        "{status}"
+    );
     let note = shell::ok(&line("status --json"));
     assert!(note.contains(kind::CONFLICTS) && note.contains("Run `dfs conflicts` in that folder"));
     let page = page_with(&cluster, &["Late changes could not be applied"]);

@@ -85,6 +85,8 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] Statfs { inode }
         [Client] ReportBad { session, bad: vec![] }
         [Client] TestLock { session, inode, wish }
+        [Client] IsRunning { session, inode }
+        [Client] NoteRunning { session, inode }
         [Client] AwaitLock { session, inode, wish }
         [Client] Batch { ticket, changes: vec![] }
         [Client] Committed { session, number: 0 }

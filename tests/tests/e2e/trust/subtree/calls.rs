@@ -70,6 +70,11 @@ async fn writes(raw: &Raw, inode: InodeId, own: InodeId) -> Vec<Option<FsError>>
     let mut errors = vec![
         master.claim(soon(), session, inode).await.unwrap().err(),
         master
+            .is_running(soon(), session, inode)
+            .await
+            .unwrap()
+            .err(),
+        master
             .grant_space(soon(), session, space)
             .await
             .unwrap()
@@ -98,6 +103,7 @@ async fn reads(raw: &Raw, admin: &AdminClient, inode: InodeId, own: InodeId) -> 
         master.getxattr(soon(), session, inode, XATTR.into()).await.unwrap().err(),
         master.listxattr(soon(), session, inode).await.unwrap().err(),
         master.test_lock(soon(), session, inode, WISH).await.unwrap().err(),
+        master.note_running(soon(), session, inode).await.unwrap().err(),
         master.await_lock(soon(), session, inode, WISH).await.unwrap().err(),
         raw.change(open(inode)).await.err(),
         raw.change(Change::OpenNamed { parent: inode, name: name("f") }).await.err(),
