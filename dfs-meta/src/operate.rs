@@ -219,6 +219,9 @@ fn rename(
         parent: *new_parent,
         name: new_name,
     };
+    if let Some(inode) = change.renames_unnamed() {
+        link::link(txn, now, inode, (*parent, name), true)?;
+    }
     trash::before_rename(txn, now, session, (*parent, name), (*new_parent, new_name))?;
     let mut renamed = rename::rename(txn, now, from, to, *mode)?;
     if let RenameMode::Whiteout { caller, .. } = *mode {

@@ -115,6 +115,9 @@ pub enum RenameMode {
         /// The owner of the device.
         caller: Caller,
     },
+    /// Give this file of `MakeUnnamed` the source's name, and replace the target in the same step. The
+    /// source's name thus never appears. Needs revision 20.
+    Unnamed(InodeId),
 }
 
 /// Whether setting an extended attribute may create or replace it.

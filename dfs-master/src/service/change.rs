@@ -213,6 +213,9 @@ impl Leader {
             return Err(full);
         }
         self.space.check_border(ticket, change)?;
+        if change.renames_unnamed().is_some() {
+            self.log_level(Level::UNNAMED_RENAME).await?;
+        }
         self.space.account_before(footprint)?;
         match change {
             Change::Reset { .. } => self.require_level(MACHINES_LEVEL)?,

@@ -94,7 +94,10 @@ pub(crate) fn footprint(change: &Change) -> Footprint<'_> {
             new_parent,
             new_name,
             ..
-        } => remove((*parent, name), Some((*new_parent, new_name))),
+        } => Footprint {
+            target: change.renames_unnamed().map_or(Target::None, Target::File),
+            ..remove((*parent, name), Some((*new_parent, new_name)))
+        },
         Change::SetAttr { inode, set } => set_attr(*inode, set.size),
         Change::SetXattr { inode, .. } | Change::RemoveXattr { inode, .. } => {
             modify(Target::Inode(*inode))

@@ -64,6 +64,9 @@ impl SpaceState {
             Change::Link { inode, parent, .. } | Change::LinkUnnamed { inode, parent, .. } => {
                 (*inode, *parent)
             }
+            Change::Rename { parent, .. } if let Some(inode) = change.renames_unnamed() => {
+                (inode, *parent)
+            }
             _ => return Ok(()),
         };
         if !self.trust.is_secured() || self.reader.has_answered(ticket)? {

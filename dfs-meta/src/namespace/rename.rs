@@ -101,9 +101,13 @@ pub fn rename(
         (RenameMode::Exchange, Some(target)) => {
             exchange(txn, now, from, to, parents, moved, target)
         }
-        (RenameMode::Replace | RenameMode::NoReplace | RenameMode::Whiteout { .. }, target) => {
-            replace(txn, now, from, to, parents, moved, target)
-        }
+        (
+            RenameMode::Replace
+            | RenameMode::NoReplace
+            | RenameMode::Whiteout { .. }
+            | RenameMode::Unnamed(_),
+            target,
+        ) => replace(txn, now, from, to, parents, moved, target),
     }
 }
 

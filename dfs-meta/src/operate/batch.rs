@@ -63,6 +63,7 @@ pub fn apply(
 /// Checks that a change can be deferred, and takes the id of its new inode from `ids`.
 pub(crate) fn admit(deferred: &Deferred, ids: Option<&mut Range<u64>>) -> Result<Grant, FsError> {
     match (&deferred.change, deferred.inode) {
+        (change, _) if change.renames_unnamed().is_some() => Err(invalid("cannot be deferred")),
         (Change::Make { .. }, Some(inode)) => {
             let ids = ids.filter(|ids| ids.contains(&inode.0));
             let ids = ids.ok_or_else(|| invalid("uses an inode id that is not leased"))?;

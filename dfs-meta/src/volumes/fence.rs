@@ -201,7 +201,8 @@ fn needs(change: &Change) -> Vec<(InodeId, Need)> {
 
 /// Refuses a change inside a volume that the session may not make.
 pub fn admit(read: &impl Rows, session: SessionId, change: &Change) -> Result<(), FsError> {
-    for (inode, need) in needs(change) {
+    let unnamed = change.renames_unnamed().map(|inode| (inode, Need::Write));
+    for (inode, need) in needs(change).into_iter().chain(unnamed) {
         check(read, session, inode, need)?;
     }
     if let Change::Rename { .. }

@@ -54,6 +54,17 @@ impl Change {
         )
     }
 
+    /// The file that a rename gives its first name.
+    pub fn renames_unnamed(&self) -> Option<InodeId> {
+        match self {
+            Change::Rename {
+                mode: RenameMode::Unnamed(inode),
+                ..
+            } => Some(*inode),
+            _ => None,
+        }
+    }
+
     /// The same change in a form that a master of this protocol revision decodes.
     pub fn for_revision(&self, revision: u8) -> Change {
         match self {

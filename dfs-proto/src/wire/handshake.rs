@@ -84,8 +84,10 @@ pub const AHEAD_REVISION: u8 = 18;
 pub const FACTS_REVISION: u8 = 19;
 /// The first revision with brief sessions.
 pub const BRIEF_REVISION: u8 = 19;
-/// The first revision with the owners of volumes.
+/// The first revision with the owners of volumes, and with the question for running programs.
 pub const VOLUMES_REVISION: u8 = 20;
+/// The first revision in which an unnamed file replaces another in one step.
+pub const UNNAMED_REVISION: u8 = 20;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

@@ -17,6 +17,7 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
 };
+use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 impl Dfs {
@@ -31,8 +32,17 @@ impl Dfs {
         mode: RenameMode,
     ) -> Result<(), Error> {
         self.check_own_name(parent, name).await?;
-        self.flush_source((parent, name), (new_parent, new_name))
-            .await?;
+        let unnamed = match mode {
+            RenameMode::Unnamed(inode) => self.table.get(inode),
+            _ => None,
+        };
+        match &unnamed {
+            Some(file) => Box::pin(file.flush()).await?,
+            None => {
+                self.flush_source((parent, name), (new_parent, new_name))
+                    .await?
+            }
+        }
         if name.is_draft() {
             Box::pin(self.flush_for_trash(new_parent, new_name)).await?;
         }
@@ -59,8 +69,11 @@ impl Dfs {
             let session = self.core.master.session().await?;
             self.core.master.drain(&session, None).await?;
             if self.core.master.backlog.is_pending() || !self.core.master.lost.is_empty() {
-                self.check_complete(&self.lookup(parent, name).await?)
-                    .await?;
+                let moved = match mode {
+                    RenameMode::Unnamed(inode) => Box::pin(self.getattr(inode)).await?,
+                    _ => self.lookup(parent, name).await?,
+                };
+                self.check_complete(&moved).await?;
             }
             match self.send_rename(&session, &change).await {
                 Err(Error::Refused(FsError::SyncFirst(blocks))) if Instant::now() < until => {
@@ -70,6 +83,9 @@ impl Dfs {
                 renamed => break renamed,
             }
         };
+        if let Some(file) = unnamed.filter(|_| renamed.is_ok()) {
+            file.unnamed.store(false, Ordering::Relaxed);
+        }
         learn(renamed)
     }
 
@@ -95,7 +111,7 @@ impl Dfs {
     }
 
     /// Caches the outcome of a rename, which comes with the stamp of a lease on only the moved file.
-    fn renamed(
+    pub(super) fn renamed(
         &self,
         (parent, name): (InodeId, &Name),
         (new_parent, new_name): (InodeId, &Name),

@@ -25,7 +25,8 @@ use dfs_proto::{
 use dfs_proto::{
     session::late::{Late, OutboxChange, SetAside},
     wire::{
-        LATE_REVISION, LOST_LOCKS_REVISION, MANY_LOCKS_REVISION, TRASH_REVISION, WATCH_REVISION,
+        LATE_REVISION, LOST_LOCKS_REVISION, MANY_LOCKS_REVISION, TRASH_REVISION, UNNAMED_REVISION,
+        WATCH_REVISION,
     },
 };
 use std::sync::atomic::Ordering;
@@ -125,6 +126,7 @@ fn first_revision(change: &Change) -> u8 {
         Change::ResetPart { .. } => MANY_LOCKS_REVISION,
         Change::OpenNamed { .. } => WATCH_REVISION,
         _ if change.leaves_whiteout() => WATCH_REVISION,
+        _ if change.renames_unnamed().is_some() => UNNAMED_REVISION,
         _ => 0,
     }
 }

@@ -40,6 +40,9 @@ impl Bounds<'_> {
                 if let RenameMode::Whiteout { caller, .. } = mode {
                     self.make(parent, &Make::CharDevice(0), &mut 0, caller)?;
                 }
+                if let RenameMode::Unnamed(inode) = mode {
+                    self.admit(inode, Need::Write)?;
+                }
                 self.remove(parent, name, moves)?;
                 self.remove(new_parent, new_name, moves)
             }

@@ -49,6 +49,7 @@ fn modifications(inode: InodeId, own: InodeId) -> Vec<Change> {
         Change::Remove { parent, name: name("f"), is_directory: false, remover },
         rename(inode, ROOT),
         rename(ROOT, inode),
+        Change::Rename { parent: ROOT, name: name("g"), new_parent: ROOT, new_name: name("f"), mode: RenameMode::Unnamed(inode) },
         Change::SetAttr { inode, set: SetAttr::default() },
         Change::SetXattr { inode, name: XATTR.into(), value: XATTR.into(), mode: XattrMode::Any, kill_set_group: false },
         Change::RemoveXattr { inode, name: XATTR.into() },
