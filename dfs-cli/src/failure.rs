@@ -139,16 +139,13 @@ pub(crate) enum Failure {
         why: String,
     },
     /// A time on the command line cannot be read.
-    #[error("{0:?} is not a local time: write 13:20, \"2026-12-24 18:00\", or an age like 2h")]
-    NotATime(String),
+    #[error(transparent)]
+    Time(dfs_host::times::TimeError),
     /// A text is neither a time nor the name of a snapshot.
     #[error(
         "{0:?} is not a local time, and no snapshot has this name: write 13:20, \"2026-12-24 18:00\", an age like 2h, or a name from `dfs snapshot list`"
     )]
     NotAnInstant(String),
-    /// A local time occurs twice, because the clocks were set back.
-    #[error("{0:?} occurs twice, because the clocks were set back: write {1:?} or {2:?}")]
-    TwoTimes(String, String, String),
     /// Another command cancelled the drain during the wait.
     #[error("minion {0} is no longer draining: it was undrained or removed")]
     NotDrained(MinionId),
@@ -301,9 +298,8 @@ impl Failure {
             Failure::Address(_)
             | Failure::Usage(_)
             | Failure::Token(_)
-            | Failure::NotATime(_)
+            | Failure::Time(_)
             | Failure::NotAnInstant(_)
-            | Failure::TwoTimes(..)
             | Failure::NotAbsolute(_)
             | Failure::NoDirectory(_) => 2,
             Failure::Unreachable { .. }

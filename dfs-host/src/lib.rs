@@ -26,6 +26,7 @@ pub mod settings;
 pub mod signals;
 pub mod task;
 pub mod threads;
+pub mod times;
 pub mod version;
 pub mod volume;
 

@@ -141,7 +141,7 @@ const LAYERS: &[(&str, Layers)] = &[
             (
                 1,
                 &[
-                    "board", "clusters", "fdstore", "journal", "loan", "monitor", "report",
+                    "board", "clusters", "fdstore", "journal", "loan", "monitor", "report", "times",
                 ],
             ),
             (2, &["lib", "volume"]),

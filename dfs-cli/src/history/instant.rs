@@ -1,8 +1,10 @@
 //! Reads the value of `--at`: a time, or the name of a snapshot.
 
-use super::times;
 use crate::{admin::Admin, failure::Failure};
-use dfs_host::clock::{Clock, SystemClock};
+use dfs_host::{
+    clock::{Clock, SystemClock},
+    times::parse_instant,
+};
 use dfs_proto::{service::NamedSnapshot, time::Timestamp};
 
 /// An instant as the user has typed it.
@@ -19,15 +21,8 @@ pub(crate) fn unknown(name: &str) -> Failure {
 
 impl Instant {
     pub(crate) fn parse(text: &str) -> Result<Instant, Failure> {
-        let now = SystemClock.wall();
-        match times::parse(text, now) {
-            Ok(range) if *range.start() > now => Err(Failure::Declined(format!(
-                "{text:?}: this time is in the future; name an earlier one"
-            ))),
-            Ok(range) => Ok(Instant::Time(*range.end())),
-            Err(Failure::NotATime(_)) => Ok(Instant::Name(text.trim().to_owned())),
-            Err(failure) => Err(failure),
-        }
+        let time = parse_instant(text, SystemClock.wall())?;
+        Ok(time.map_or_else(|| Instant::Name(text.trim().to_owned()), Instant::Time))
     }
 
     /// The time that selects the snapshot.

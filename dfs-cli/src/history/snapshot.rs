@@ -97,7 +97,7 @@ fn valid(text: &str) -> Result<Name, Failure> {
     let text = text.trim();
     let is_time = !matches!(
         times::parse(text, SystemClock.wall()),
-        Err(Failure::NotATime(_))
+        Err(Failure::Time(dfs_host::times::TimeError::NotATime(_)))
     );
     let name = Name::new(text.as_bytes())
         .ok()

@@ -1,178 +1,22 @@
 //! Reads and prints local times.
 
 use crate::failure::Failure;
-use chrono::{
-    DateTime, Datelike, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveTime, TimeDelta,
-    TimeZone,
-};
-use dfs_host::{
-    report::moment,
-    settings::{mistaken_for_months, parse_duration},
-};
-use dfs_proto::time::{NANOS_PER_SECOND, Timestamp};
+use dfs_host::times::{self, TimeError};
+use dfs_proto::time::Timestamp;
 use std::ops::RangeInclusive;
 
-/// Formats a time in the local zone, as [`parse`] reads it. A time that occurs twice gets its offset.
-pub(crate) fn local(time: Timestamp) -> String {
-    with_fraction(time, "")
-}
+pub(crate) use dfs_host::times::{local, local_exact};
 
-/// Like [`local`], with nanoseconds.
-pub(crate) fn local_exact(time: Timestamp) -> String {
-    with_fraction(time, &format!(".{:09}", time.nanos))
-}
-
-fn with_fraction(time: Timestamp, fraction: &str) -> String {
-    // A file's times may lie at or beyond the limits of chrono.
-    let utc = DateTime::from_timestamp(time.seconds, 0);
-    let Some(utc) = utc.filter(|utc| (1..=9999).contains(&utc.year())) else {
-        return format!("{}{fraction} UTC", moment(time));
-    };
-    let local = utc.with_timezone(&Local);
-    let clock = local.format("%F %T");
-    match Local.from_local_datetime(&local.naive_local()) {
-        MappedLocalTime::Single(_) => format!("{clock}{fraction}"),
-        _ => format!("{clock}{fraction}{}", local.format("%:z")),
+impl From<TimeError> for Failure {
+    fn from(error: TimeError) -> Failure {
+        match error {
+            TimeError::NotATime(_) | TimeError::TwoTimes(..) => Failure::Time(error),
+            TimeError::Months(_) | TimeError::Future(_) => Failure::Declined(error.to_string()),
+        }
     }
 }
 
 /// Reads a time as the second, minute or day that it names.
 pub(crate) fn parse(text: &str, now: Timestamp) -> Result<RangeInclusive<Timestamp>, Failure> {
-    if let Some(why) = mistaken_for_months(text.trim().trim_end_matches("ago"), 12.0) {
-        return Err(Failure::Declined(why));
-    }
-    let now = Local.timestamp_opt(now.seconds, 0).single();
-    let read = now.and_then(|now| read(text, &now));
-    let (firsts, seconds) = read.ok_or_else(|| Failure::NotATime(text.to_owned()))?;
-    let at = |seconds, nanos| Timestamp { seconds, nanos };
-    match firsts {
-        (first, second) if first == second => {
-            Ok(at(first, 0)..=at(first + seconds - 1, NANOS_PER_SECOND - 1))
-        }
-        (first, second) => Err(Failure::TwoTimes(
-            text.to_owned(),
-            local(at(first, 0)),
-            local(at(second, 0)),
-        )),
-    }
-}
-
-/// Reads a time of day with its length in seconds, and its offset from UTC if it has one.
-fn clock(text: &str) -> Option<(NaiveTime, i64, Option<FixedOffset>)> {
-    let with = |format, seconds| {
-        let (time, rest) = NaiveTime::parse_and_remainder(text.trim(), format).ok()?;
-        let offset = match rest.trim() {
-            "" => None,
-            "z" | "utc" => FixedOffset::east_opt(0),
-            rest => Some(rest.parse().ok()?),
-        };
-        Some((time, seconds, offset))
-    };
-    // The names in `.snapshot` have dots.
-    let exact = with("%H:%M:%S%.f", 1).or_else(|| with("%H.%M.%S", 1));
-    exact.or_else(|| with("%H:%M", 60))
-}
-
-/// Returns the earlier and the later reading of a time's first second, and its length in seconds. A time
-/// of day that is still ahead means yesterday.
-fn read<Zone: TimeZone>(text: &str, now: &DateTime<Zone>) -> Option<((i64, i64), i64)> {
-    let text = text.trim().to_lowercase();
-    let exact = |second| Some(((second, second), 1));
-    if let Ok(time) = DateTime::parse_from_rfc3339(&text) {
-        return exact(time.timestamp());
-    }
-    let age = text.strip_suffix("ago").unwrap_or(&text).trim();
-    if age.ends_with(char::is_alphabetic)
-        && let Ok(age) = parse_duration(age)
-    {
-        return exact(now.timestamp().checked_sub_unsigned(age.as_secs())?);
-    }
-    let readings = |date: NaiveDate, time, offset: Option<FixedOffset>| {
-        let found = match offset {
-            Some(offset) => offset
-                .from_local_datetime(&date.and_time(time))
-                .map(|at| at.timestamp()),
-            None => now
-                .timezone()
-                .from_local_datetime(&date.and_time(time))
-                .map(|at| at.timestamp()),
-        };
-        // chrono's `Local` gives the two readings in either order.
-        let (one, other) = (found.earliest()?, found.latest()?);
-        let (first, second) = (one.min(other), one.max(other));
-        Some((
-            first,
-            if second > now.timestamp() {
-                first
-            } else {
-                second
-            },
-        ))
-    };
-    let today = now.date_naive();
-    let yesterday = today - TimeDelta::days(1);
-    let dated = NaiveDate::parse_and_remainder(&text, "%F").ok();
-    match dated.or_else(|| Some((yesterday, text.strip_prefix("yesterday")?))) {
-        Some((date, "")) => {
-            // Summer time changes the length of a day, and may skip its midnight.
-            let start = |date| {
-                (0..2).find_map(|hour| readings(date, NaiveTime::from_hms_opt(hour, 0, 0)?, None))
-            };
-            let (first, end) = (start(date)?.0, start(date.succ_opt()?)?.0);
-            Some(((first, first), end - first))
-        }
-        Some((date, rest)) => {
-            let (time, seconds, offset) = clock(rest.trim_start_matches('t'))?;
-            Some((readings(date, time, offset)?, seconds))
-        }
-        None => {
-            let (time, seconds, offset) = clock(&text)?;
-            let past = readings(today, time, offset).filter(|(first, _)| *first <= now.timestamp());
-            Some((past.or_else(|| readings(yesterday, time, offset))?, seconds))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_printed_time_is_read_back() {
-        let at = |seconds, nanos| Timestamp { seconds, nanos };
-        let time = at(1_709_210_096, 5);
-        for text in [local(time), local_exact(time)] {
-            let read = parse(&text, at(1_800_000_000, 0)).unwrap();
-            assert_eq!(*read.start(), at(time.seconds, 0), "{text}");
-        }
-        assert!(parse("6M ago", time).is_err() && parse("30M ago", time).is_ok());
-        assert!(local(at(i64::MAX, 0)).ends_with(" UTC"));
-    }
-
-    #[test]
-    fn times_are_read_as_people_type_them() {
-        let now = DateTime::parse_from_rfc3339("2026-12-25T14:00:00+01:00").unwrap();
-        let ago = |text| {
-            read(text, &now).map(|((first, _), seconds)| ((now.timestamp() - first) / 60, seconds))
-        };
-        for text in [
-            "13:20",
-            " 13:20\r\n",
-            "2026-12-25 13:20",
-            "2026-12-25T13:20",
-            "14:20+02:00",
-            "2026-12-25 12:20 UTC",
-        ] {
-            assert_eq!(ago(text), Some((40, 60)), "{text}");
-        }
-        for text in ["13:20:00", "40m", "40 min ago", "2026-12-25T12:20:00Z"] {
-            assert_eq!(ago(text), Some((40, 1)), "{text}");
-        }
-        assert_eq!(ago("15:00"), Some((23 * 60, 60)));
-        assert_eq!(ago("Yesterday 13:00"), Some((25 * 60, 60)));
-        assert_eq!(ago("2026-12-24"), Some((38 * 60, 86_400)));
-        for text in ["", "13", "25:00", "noon", "2026-13-01"] {
-            assert_eq!(ago(text), None, "{text}");
-        }
-    }
+    Ok(times::parse(text, now)?)
 }

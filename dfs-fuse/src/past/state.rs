@@ -14,11 +14,10 @@ use crate::{
 use dfs_client::{Dfs, Error, PastFile};
 use dfs_host::{
     journal::{Recorded, Topic},
-    report::{is_snapshot_time, snapshot_time},
+    times,
 };
 use dfs_proto::{
     attr::{Attr, FileKind, SET_GROUP, SET_USER},
-    error::FsError,
     id::InodeId,
     name::Name,
     service::{Asker, PastAnswer, PastDirectory, PastQuery, PastRequest},
@@ -136,20 +135,7 @@ impl Past {
         let base = top::get();
         let snapshot = match at.strip_prefix('/').and_then(|number| number.parse().ok()) {
             Some(number) => number,
-            None => {
-                let all = self.snapshots(&Visitor::root(), base).await?;
-                let is_named = |one: &&PastDirectory| {
-                    one.names
-                        .iter()
-                        .any(|name| name.as_bytes() == at.as_bytes())
-                };
-                let found = match is_snapshot_time(at.as_bytes()) {
-                    true => dfs_proto::time::as_of(&all, at, |one| snapshot_time(one.time)),
-                    false => all.iter().rfind(is_named),
-                };
-                let why = format!("no snapshot matches {at:?}; `dfs snapshot list` shows them");
-                found.ok_or(FsError::NotInSnapshot(why))?.snapshot
-            }
+            None => times::select(&self.snapshots(&Visitor::root(), base).await?, at)?.snapshot,
         };
         self.whole.get_or_init(|| self.pins.hold(snapshot, None));
         self.pins.send(&self.dfs, false).await;
