@@ -70,8 +70,11 @@ pub enum Error {
 impl From<Error> for io::Error {
     fn from(error: Error) -> io::Error {
         let kind = match &error {
-            Error::Refused(FsError::NotFound | FsError::Stale(_)) => {
-                return nix::errno::Errno::ENOENT.into();
+            Error::Refused(FsError::NotFound) => return nix::errno::Errno::ENOENT.into(),
+            // Another file may have the name by now, so this is no absence.
+            Error::Refused(FsError::Stale(_)) => {
+                let why = "another program has just replaced or removed the file; open it again";
+                return io::Error::new(ErrorKind::StaleNetworkFileHandle, why);
             }
             Error::Refused(FsError::Exists) => ErrorKind::AlreadyExists,
             Error::Refused(FsError::NotPermitted | FsError::Denied(_)) => {

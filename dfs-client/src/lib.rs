@@ -44,7 +44,7 @@ pub use link::{ActivitySource, Wait};
 pub use outbox::{SavedChanges, saved_changes};
 #[doc(hidden)]
 pub use path::parts as tree;
-pub use path::{DirEntry, File, FileSystem, Metadata, Mode, Options};
+pub use path::{Bulk, BulkError, Content, DirEntry, File, FileSystem, Metadata, Mode, Options};
 pub use program::Program;
 pub use settings::Settings;
 

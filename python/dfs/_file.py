@@ -1,50 +1,71 @@
-"""An open file. It has no buffer of its own, because the native part has the cache and the read-ahead."""
+"""An open file. The native part has the cache, the read-ahead and the buffer of appends.
+
+One rule decides about a draft. `close` stores it, as does dropping the file or a good end of the program. It is
+discarded if a write has failed, if its `with` block ends in an error, if the caller discards it, or if the program fails.
+Writing and closing use no global names, because a wrapper may do both after the interpreter has cleared this module.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import io
+import itertools
 import operator
 import os
 import sys
 import threading
-import traceback
-import warnings
+from collections.abc import Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from ._native import Handle
-from ._sessions import Options, connection, writers
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
 
-# The most bytes of one native write, and of one step of `readinto`.
-_PART = 1 << 20
-# The bytes that `readline` searches at once.
-_LINE = 8 << 10
+    from ._filesystem import FileSystem
+
+# The first and the largest number of bytes that `readline` fetches at once.
+_LINES_MIN = 8 << 10
+_LINES_MAX = 256 << 10
 
 
 class File(io.BufferedIOBase):
     """The result of `FileSystem.open`. With mode w or x it is a draft, which gets its name at `close`."""
 
-    def __init__(self, options: Options, path: str, mode: str, autocommit: bool = True) -> None:
-        self._handle: Handle | None = None
-        self._handle = connection(options).open(path, mode)
+    # The most bytes of one native write, and so of an append that no other writer can split.
+    _PART = 1 << 20
+    # These end a generator or a task that waits for more data, and are no errors.
+    _ENDS = (GeneratorExit, asyncio.CancelledError)
+
+    closed = False
+    # fsspec's `blockcache::` sets the cache, and fills it in such blocks.
+    cache: Any = None
+    blocksize = 1 << 20
+
+    def __init__(self, fs: FileSystem, path: str, mode: str, autocommit: bool = True) -> None:
+        self._handle: Handle | None = fs._cluster.open(path, mode)
+        self.fs = fs
         self.path = path
         self.mode = mode
-        self._options = options
         self._lock = threading.RLock()
-        self._position = self._handle.size() if mode == "ab" else 0
         self._reads = "r" in mode or "+" in mode
         self._is_draft = mode[0] in "wx"
-        self._autocommit = autocommit
-        self._has_gap = False
-        self._exception_at_open = sys.exception()
+        self._is_staged = self._is_draft and not autocommit
+        self._is_due = not threading.current_thread().daemon
+        self._has_gap = self._is_doomed = self._is_dropped = False
+        self._append_limit = 64 << 10
+        # Whole lines that end at the position, and the number of bytes to fetch after them.
+        self._lines = io.BytesIO()
+        self._lines_bytes = self._next_lines = 0
+        # The offset and the bytes that a run of small reads has fetched. A seek drops them.
+        self._ahead: tuple[int, bytes] = (-1, b"")
+        self._position = self._handle.size() if mode[0] == "a" else 0
         # The handle of a closed file, until the end of its transaction.
         self._pending: Handle | None = None
-        if mode != "rb":
-            writers.add(self)
+        if mode != "rb" and not self._is_staged:
+            self._handle.owe(self._is_draft, self._is_due)
 
     def __repr__(self) -> str:
         return f"<dfs.File path={self.path!r} mode={self.mode!r}>"
@@ -52,7 +73,7 @@ class File(io.BufferedIOBase):
     def __reduce__(self) -> tuple[Any, ...]:
         if self.mode != "rb":
             raise TypeError("only a file that is open for reading can be pickled")
-        return File, (self._options, self.path, self.mode), {"_position": self.tell()}
+        return File, (self.fs, self.path, self.mode), {"_position": self.tell()}
 
     def _open(self) -> Handle:
         handle = self._handle
@@ -61,12 +82,15 @@ class File(io.BufferedIOBase):
         if handle.is_inherited() and self.mode == "rb":
             # A thread of the parent may have held the lock.
             self._lock = threading.RLock()
-            handle = self._handle = connection(self._options).reopen(self.path, handle.ino)
+            handle = self._handle = self.fs._cluster.reopen(self.path, handle.ino)
         return handle
 
     @property
-    def closed(self) -> bool:
-        return self._handle is None
+    def name(self) -> str:
+        """The URL. A library could take the path for that of a local file."""
+        return self.fs.unstrip_protocol(self.path)
+
+    full_name = name
 
     @property
     def size(self) -> int:
@@ -83,7 +107,13 @@ class File(io.BufferedIOBase):
 
     def tell(self) -> int:
         self._open()
-        return self._position
+        return self._position - self._lines_bytes + self._lines.tell()
+
+    def _drop_lines(self) -> None:
+        """Returns to the first unread line. The empty rest sends a running iteration to the new position."""
+        with self._lock:
+            self._position -= len(self._lines.read())
+            self._lines, self._lines_bytes, self._next_lines = io.BytesIO(), 0, 0
 
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
         if whence not in (os.SEEK_SET, os.SEEK_CUR, os.SEEK_END):
@@ -92,12 +122,20 @@ class File(io.BufferedIOBase):
         position = base + operator.index(offset)
         if not 0 <= position < 1 << 63:
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), self.path)
-        self._position = position
+        if self._lines_bytes:
+            self._drop_lines()
+        self._position, self._ahead = position, (-1, b"")
         return position
 
     def read(self, size: int | None = -1, /) -> bytes:
+        if self._lines_bytes:
+            self._drop_lines()
+        start, (at, ahead) = self._position, self._ahead
+        if size and at <= start < start + size <= at + len(ahead) and self._handle is not None:
+            self._position = start + size
+            return ahead[start - at : start - at + size]
         # The range is reserved before any wait, because the threads of DuckDB each seek and then read one file.
-        start, data = self._position, b""
+        data = b""
         end = self._position = start if size is None or size < 0 else start + size
         try:
             data = self._read_at(size, start)
@@ -110,85 +148,156 @@ class File(io.BufferedIOBase):
         handle = self._open()
         if not self._reads:
             raise io.UnsupportedOperation("the file is not open for reading")
-        if size is None or not 0 <= size <= _LINE:
+        if self.cache is not None:
+            return self._read_cached(offset, sys.maxsize if size is None or size < 0 else offset + size)
+        if size is None or not 0 <= size <= _LINES_MIN:
             rest = max(handle.size() - offset, 0)
             size = rest if size is None or size < 0 else min(size, rest)
+        elif size < _LINES_MIN and self.mode == "rb":
+            # A lone small read, as of a header, fetches only its own bytes.
+            at, ahead = self._ahead
+            ahead = handle.read(_LINES_MIN if at <= offset <= at + len(ahead) else size, offset)
+            self._ahead = offset, ahead
+            return ahead[:size]
         return handle.read(size, offset)
 
+    def _read_cached(self, start: int, end: int) -> bytes:
+        cache = self.cache
+        # That fetcher opens the path again, which may name another file by now.
+        cache.multi_fetcher, end = None, min(end, cache.size)
+        with self._lock:
+            missing = set(range(start // cache.blocksize, end // cache.blocksize + 1)) - cache.blocks
+            try:
+                data = bytes(cache._fetch(start, end))
+                missing = {block for block in missing if block * cache.blocksize >= cache.size}
+            finally:
+                # The cache lists blocks before it has them, and even one beyond the end. Later reads would get zeros.
+                cache.blocks -= missing
+        return data
+
+    def _fetch_range(self, start: int, end: int) -> bytes:
+        return self._open().read(end - start, start)
+
     def read1(self, size: int = -1, /) -> bytes:
-        return self.read(_PART if size < 0 else size)
+        return self.read(self._PART if size < 0 else size)
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
-        view, filled = _bytes_of(buffer), 0
-        while data := self.read(min(len(view) - filled, _PART)):
+        view, filled = self._bytes_of(buffer), 0
+        while data := self.read(min(len(view) - filled, self._PART)):
             view[filled : filled + len(data)] = data
             filled += len(data)
         return filled
 
     def readline(self, size: int | None = -1, /) -> bytes:
-        left, parts = sys.maxsize if size is None or size < 0 else size, []
+        return self._lines.readline(size) or self._fetch_lines(-1 if size is None else size).readline(size)
+
+    def __iter__(self) -> Iterator[bytes]:
+        # No Python code runs for a single line.
+        return itertools.chain.from_iterable(self._batches_of_lines())
+
+    def _batches_of_lines(self) -> Iterator[io.BytesIO]:
+        while True:
+            lines = self._fetch_lines(-1)
+            if not self._lines_bytes:
+                return
+            yield lines
+
+    def _fetch_lines(self, most: int) -> io.BytesIO:
+        """Returns the next whole lines. The first one may be cut after `most` bytes, if that is not negative."""
         self._open()
         with self._lock:
-            while data := self.read(min(left, _LINE)):
-                line, found, rest = data.partition(b"\n")
-                parts.append(line + found)
-                self._position -= len(rest)
-                left = 0 if found else left - len(data)
-        return b"".join(parts)
+            if self._lines.tell() < self._lines_bytes:
+                return self._lines
+            size, start, parts, count = max(self._next_lines, _LINES_MIN), self._position, [], 0
+            while data := self._read_at(size, start + count):
+                parts.append(data[: data.rfind(b"\n") + 1] or data)
+                count += len(parts[-1])
+                size = min(2 * size, _LINES_MAX)
+                if parts[-1].endswith(b"\n") or 0 <= most <= count:
+                    break
+            lines = b"".join(parts)
+            if most >= 0 and not lines.endswith(b"\n"):
+                lines = lines[:most]
+            self._position = start + len(lines)
+            self._lines, self._lines_bytes, self._next_lines = io.BytesIO(lines), len(lines), size
+            return self._lines
 
     def write(self, buffer: ReadableBuffer, /) -> int:
-        self._writer()
+        handle, view = self._writer(), self._bytes_of(buffer)
         with self._lock:
-            had_gap, self._has_gap = self._has_gap, True
-            view = _bytes_of(buffer)
-            for start in range(0, len(view), _PART):
-                part = buffer if type(buffer) is bytes and len(view) <= _PART else bytes(view[start : start + _PART])
-                self._position = self._open().write(part, self._position)
-            self._has_gap = had_gap
+            try:
+                for start in range(0, 0 if self._is_doomed else len(view), self._PART):
+                    is_whole = type(buffer) is bytes and len(view) <= self._PART
+                    part: Any = buffer if is_whole else bytes(view[start : start + self._PART])
+                    if self.mode[0] == "a":
+                        self._position = handle.append(part, self._append_limit)
+                    else:
+                        self._position = handle.write(part, self._position)
+            except BaseException:
+                self._has_gap = True
+                handle.note_gap()
+                del handle
+                raise
         return len(view)
 
+    @staticmethod
+    def _bytes_of(buffer: ReadableBuffer) -> memoryview:
+        view = memoryview(buffer)
+        return view.cast("B") if view.nbytes else memoryview(b"")
+
     def truncate(self, size: int | None = None, /) -> int:
+        handle = self._writer()
         size = self._position if size is None else size
-        self._writer().truncate(size)
+        handle.truncate(size)
         return size
 
     def _writer(self) -> Handle:
-        if not self.writable():
+        if self.mode == "rb":
             raise io.UnsupportedOperation("the file is not open for writing")
-        if self._open().is_inherited():
+        handle = self._open()
+        if handle.is_inherited():
             raise OSError(errno.EBADF, "the file belongs to the parent process; open it again", self.path)
-        return self._open()
+        if self._lines_bytes:
+            self._drop_lines()
+        return handle
 
     def flush(self) -> None:
-        """Does nothing: other clients see each write to a named file at once, and `close` makes it durable."""
-        self._open()
+        """Sends buffered appends. Other clients see any other write to a named file at once."""
+        handle = self._open()
+        if self._append_limit < self._PART and not self._is_dropped and not handle.is_inherited():
+            handle.flush()
+
+    def _join_appends(self) -> None:
+        """Ignores flushes from now on, so that a compressor's header, data and trailer are one append."""
+        self._append_limit = self._PART
 
     def close(self) -> None:
-        """Makes the file durable, and gives a draft its name.
-
-        Libraries also close a file when they fail halfway. A draft is therefore discarded if an exception
-        has been raised since its open and is still being handled. That exception is then raised again.
-        """
-        if not self.closed and self._is_draft and _is_finalizer():
-            self.abandon()
+        """Makes the file durable, and gives a draft its name."""
         if self._handle is None or self.mode == "rb" or self._handle.is_inherited():
-            self._handle = None
+            self._handle, self.closed = None, True
+            self._lines.seek(0, 2)
             return
         with self._lock:
-            handle, self._handle = self._handle, None
-        if self._is_draft:
-            failure = sys.exception()
-            if failure is not None and failure is not self._exception_at_open:
-                failure.add_note(f"dfs has discarded the unfinished file {self.path!r}")
-                del handle
-                raise failure
-            if self._has_gap:
-                del handle
+            handle, self._handle, self.closed = self._handle, None, True
+            self._lines.seek(0, 2)
+        try:
+            if handle is None:
+                return
+            if self._is_doomed:
+                handle.discard()
+            elif self._is_dropped and not self._is_staged:
+                # Freeing the handle stores the file, and prints a failure that the finalizer would swallow.
+                return
+            elif self._is_draft and self._has_gap:
+                handle.discard()
                 raise OSError(errno.EIO, "an earlier write has failed, so the file was discarded", self.path)
-        self._pending = handle
-        del handle
-        if self._autocommit or not self._is_draft:
-            self.commit()
+            elif self._is_staged:
+                self._pending = handle
+            else:
+                handle.commit()
+        finally:
+            # A traceback would keep a failed draft in its quota.
+            del handle
 
     def commit(self) -> None:
         """Ends the file's part in a transaction of fsspec."""
@@ -198,86 +307,29 @@ class File(io.BufferedIOBase):
             if handle is not None:
                 handle.commit()
         finally:
-            # A traceback would keep a failed draft in its quota.
             del handle
 
     def discard(self) -> None:
         """Closes a draft without giving it its name. Any other file is closed as usual."""
-        if self._is_draft:
-            self._handle = self._pending = None
+        self._is_doomed, self._pending = self._is_draft, None
         self.close()
+
+    def _note_end(self, error: BaseException | None) -> None:
+        """Takes the end of a `with` block, before the wrappers close. After an error, they write into the void."""
+        self._join_appends()
+        if error is not None and self._is_draft and not self.closed:
+            is_good_exit = isinstance(error, SystemExit) and error.code in (None, 0)
+            self._is_doomed |= not is_good_exit and not isinstance(error, self._ENDS)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if error is None:
-            self.close()
-        elif isinstance(error, SystemExit | GeneratorExit):
-            # These print no traceback.
-            self.abandon()
-            self.close()
-        else:
-            self.discard()
-
-    def abandon(self) -> None:
-        """Discards a draft that the program has lost or left open, which may be unfinished."""
-        if self._handle is not None and self._is_draft:
-            is_own = not self._handle.is_inherited()
-            self.discard()
-            if is_own:
-                warnings.warn(f"dfs has discarded {self.path!r}, because it was never closed", RuntimeWarning, 2)
+        self._note_end(error)
+        self.close()
 
     def _dealloc_warn(self, _: object) -> None:
         """The wrappers of `io` call this when they are deleted, before they close the file."""
-        self.abandon()
+        self._is_dropped = True
 
     def __del__(self) -> None:
-        self.abandon()
-        self.close()
-
-
-class Compressed(io.BufferedIOBase):
-    """A compressor that also closes its file. Those of the standard library do not."""
-
-    def __init__(self, compressor: io.BufferedIOBase, file: File) -> None:
-        self._compressor = compressor
-        self._file = file
-        self._is_closed = False
-
-    @property
-    def closed(self) -> bool:
-        return self._is_closed
-
-    def writable(self) -> bool:
-        return True
-
-    def write(self, buffer: ReadableBuffer, /) -> int:
-        return self._compressor.write(buffer)
-
-    def tell(self) -> int:
-        return self._compressor.tell()
-
-    def flush(self) -> None:
-        """Does nothing, because the compressor's flush would make the file larger."""
-
-    def close(self) -> None:
-        was_closed, self._is_closed = self._is_closed, True
-        if not was_closed and not self._file.closed:
-            with self._file:
-                self._compressor.close()
-
-    def _dealloc_warn(self, _: object) -> None:
-        self.__del__()
-
-    def __del__(self) -> None:
-        self.close()
-
-
-def _is_finalizer() -> bool:
-    """Whether the caller is a `__del__`, as that of a library's writer that the program has lost."""
-    return any(frame.f_code.co_name == "__del__" for frame, _ in traceback.walk_stack(sys._getframe()))
-
-
-def _bytes_of(buffer: ReadableBuffer) -> memoryview:
-    view = memoryview(buffer)
-    return view.cast("B") if view.nbytes else memoryview(b"")
+        """Leaves the file open for the finalizers of its wrappers. It is stored when its handle is freed."""

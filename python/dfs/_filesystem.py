@@ -3,41 +3,49 @@
 from __future__ import annotations
 
 import contextlib
-import datetime
 import errno
 import glob
-import io
-import operator
 import os
+import pathlib
 import posixpath
-import shutil
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+import urllib.parse
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
 
-from fsspec import AbstractFileSystem, register_implementation
+from fsspec import register_implementation
+from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.compression import compr
 from fsspec.core import get_compression
-from fsspec.utils import stringify_path
+from fsspec.utils import isfilelike, other_paths, stringify_path
 
-from ._file import Compressed, File
-from ._native import Connection
+from ._bulk import BulkCalls
+from ._file import File
+from ._listing import ListingCalls
+from ._local import whole_file
+from ._mapper import Mapper
+from ._native import ATTEMPTS_MAX, Connection
+from ._past import AtOneSnapshot
 from ._sessions import Options, connection
-
-if TYPE_CHECKING:
-    from ._native import Stat
+from ._wrappers import Compressed, Text
 
 Path = str | os.PathLike[str]
-Bounds = int | None | Sequence[int | None]
-
-_ABSENT = (FileNotFoundError, NotADirectoryError)
-_KEYS = ("type", "size", "mtime", "mode", "uid", "gid", "ino")
+T = TypeVar("T")
 
 
-class FileSystem(AbstractFileSystem):  # type: ignore[misc]
+class _PathOfUrl(str):
+    """A path with the options of its URL, because fsspec gives all URLs of a list to the file system of the first."""
+
+    named: dict[str, str]
+
+
+class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
     """A cluster's file system, by paths from its root. It connects at the first call.
 
     `master` and `identity` default to those of the `dfs` command. A call waits up to `timeout` seconds for a
     cluster that does not answer. With `auto_mkdir`, a new file gets the directories that it lacks.
+
+    `at` is a snapshot's name or a time, as for `dfs mount --at`. The instance then connects at once, shows only
+    that snapshot, and refuses changes. Its attribute `at` selects the same snapshot at any later time.
     """
 
     protocol = "dfs"
@@ -49,13 +57,17 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
         identity: Path | None = None,
         timeout: float | None = None,
         auto_mkdir: bool = True,
+        *,
+        at: str | None = None,
         **options: Any,
     ) -> None:
-        unknown = options.keys() - {"use_listings_cache", "listings_expiry_time", "max_paths", "asynchronous"}
+        # pandas repeats a denied call with `anon`, which then fails for the same reason.
+        unknown = options.keys() - {"anon", "use_listings_cache", "listings_expiry_time", "max_paths", "asynchronous"}
         if unknown:
-            raise TypeError(f"dfs has no option {min(unknown)!r}; it has master, identity, timeout and auto_mkdir")
+            raise TypeError(f"dfs has no option {min(unknown)!r}; it has master, identity, timeout, auto_mkdir and at")
         super().__init__()
-        self._options = Options(master, None if identity is None else os.path.expanduser(identity), timeout)
+        self._options = Options(master, None if identity is None else os.path.expanduser(identity), timeout, at)
+        self.at = at
         self.auto_mkdir = auto_mkdir
         # The class needs no master to strip a URL, but an instance must not take that of another cluster.
         self.__dict__["_strip_protocol"] = self._own_path
@@ -71,21 +83,40 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
         text: str = path if isinstance(path, str) else stringify_path(path)
         if "\0" in text:
             raise ValueError("embedded null byte")
-        if text.startswith("dfs://"):
-            text = text.removeprefix("dfs://").partition("/")[2]
-        return "/" + text.strip("/")
+        if not text.startswith("dfs://"):
+            return "/" + text.strip("/")
+        name = "/" + text.removeprefix("dfs://").partition("/")[2].strip("/")
+        if named := cls._get_kwargs_from_urls(text):
+            name = _PathOfUrl(name)
+            name.named = named
+        return name
 
     def _own_path(self, path: Any) -> Any:
-        for one in path if isinstance(path, list) else [path]:
-            master = self._get_kwargs_from_urls(one).get("master") if isinstance(one, str) else None
+        if isinstance(path, list):
+            return [self._own_path(one) for one in path]
+        name = type(self)._strip_protocol(path)
+        for named in [one.named for one in (path, name) if isinstance(one, _PathOfUrl)]:
+            master, at = named.get("master"), named.get("at")
             if master not in (None, self._options.master):
-                raise ValueError(f"{one!r} names the master {master!r}; a path needs three slashes, as in dfs:///a")
-        return type(self)._strip_protocol(path)
+                why = f"{path!r} belongs to another cluster, with the master {master!r}"
+                raise ValueError(f"{why}; a URL without a master needs three slashes, as in dfs:///a")
+            # fsspec also passes the URL from which it has created this instance, with its name or time.
+            if at not in (None, self.at) and (self.at is None or "/" in at):
+                raise ValueError(f"{path!r} names the snapshot {at!r}, which this file system does not show")
+        return str(name)
 
     @staticmethod
     def _get_kwargs_from_urls(url: str) -> dict[str, str]:
-        master = url.removeprefix("dfs://").partition("/")[0] if url.startswith("dfs://") else ""
-        return {"master": master} if master else {}
+        authority = url.removeprefix("dfs://").partition("/")[0] if url.startswith("dfs://") else ""
+        at, _, master = authority.rpartition("@")
+        return {key: urllib.parse.unquote(text) for key, text in (("master", master), ("at", at)) if text}
+
+    def unstrip_protocol(self, name: Path) -> str:
+        """The URL of a path. It names the masters and the snapshot if this file system does."""
+        # Two colons would chain protocols.
+        master = urllib.parse.quote(self._options.master or "", safe=":,").replace("::", "%3A%3A")
+        at = urllib.parse.quote(self.at, safe="") + "@" if self.at else ""
+        return f"dfs://{at}{master}{self._strip_protocol(name)}"
 
     def open(
         self,
@@ -98,85 +129,56 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> Any:
         name = self._strip_protocol(path)
         compression = compression and get_compression(name, compression)
-        if compression and "b" in mode and mode[0] != "r":
-            file = super().open(name, mode, **options)
-            return Compressed(compr[compression](file, mode=mode[0]), file)
-        file = super().open(name, mode, compression=compression, **options)
-        # Each append waits for the cluster.
-        return io.BufferedWriter(file, 64 << 10) if mode == "ab" and not self._intrans else file
+        if mode[:1] == "r" and (compression or "+" not in mode):
+            return super().open(name, mode, compression=compression, **options)
+        text = {key: options.pop(key) for key in ("encoding", "errors", "newline") if key in options}
+        file = binary = super().open(name, mode if "b" in mode else mode.replace("t", "") + "b", **options)
+        try:
+            if compression:
+                binary = Compressed(compr[compression](file, mode=mode[0]), file)
+            return binary if "b" in mode else Text(binary, **text)
+        except BaseException:
+            file.discard()
+            raise
 
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **_: Any) -> File:
         try:
-            return File(self._options, path, mode, autocommit)
+            return File(self, path, mode, autocommit)
         except FileNotFoundError:
             if mode[0] == "r" or not self.auto_mkdir:
                 raise
         self._cluster.create_dir_all(posixpath.dirname(path))
-        return File(self._options, path, mode, autocommit)
+        return File(self, path, mode, autocommit)
 
-    def info(self, path: Path, **_: Any) -> dict[str, Any]:
-        name = self._strip_protocol(path)
-        return _info(name, self._stat(name, True))
-
-    def _stat(self, name: str, follow: bool) -> Stat:
+    def touch(self, path: Path, truncate: bool = True, **options: Any) -> None:
+        if truncate:
+            self.open(path, "wb", **options).close()
+            return
         try:
-            return self._cluster.stat(name, follow)
-        except OSError as error:
-            if error.errno != errno.EXDEV:
-                raise
-        # The link leads out of the file system.
-        return self._cluster.stat(name, False)
+            self._cluster.touch(self._strip_protocol(path))
+        except FileNotFoundError:
+            self.open(path, "ab").close()
 
-    def ls(self, path: Path, detail: bool = True, **_: Any) -> list[Any]:
-        name = self._strip_protocol(path)
-        try:
-            entries = sorted(self._cluster.read_dir(name))
-        except NotADirectoryError:
-            found = [self.info(name)]
-        else:
-            found = [self._listed(posixpath.join(name, entry), stat) for entry, stat in entries]
-        return found if detail else [one["name"] for one in found]
+    def chmod(self, path: Path, mode: int) -> None:
+        self._cluster.chmod(self._strip_protocol(path), mode)
 
-    def _listed(self, name: str, stat: Stat) -> dict[str, Any]:
-        """A link to a file counts as that file. No walk enters a link to a directory."""
-        if stat[0] == "link":
-            try:
-                target = self._cluster.stat(name, True)
-            except OSError as error:
-                if not isinstance(error, (*_ABSENT, PermissionError)) and error.errno not in (errno.ELOOP, errno.EXDEV):
-                    raise
-            else:
-                stat = target if target[0] == "file" else stat
-        return _info(name, stat)
+    def link(self, src: Path, dst: Path) -> None:
+        """Gives the file `src` the further name `dst`."""
+        self._cluster.hard_link(self._strip_protocol(src), self._strip_protocol(dst))
 
-    # fsspec's versions of the next five take an outage or Ctrl-C for the absence of a file.
+    def symlink(self, src: Path, dst: Path) -> None:
+        """Makes `dst` a link to `src`. An absolute `src` is stored as a relative path, which works in every mount."""
+        target = stringify_path(src)
+        target = self._strip_protocol(target) if target.startswith("dfs://") else target
+        self._cluster.symlink(target, self._strip_protocol(dst))
 
-    def _kind(self, path: Path, follow: bool = True) -> str | None:
-        try:
-            return self._stat(self._strip_protocol(path), follow)[0]
-        except _ABSENT:
-            return None
+    def readlink(self, path: Path) -> str:
+        return self._cluster.read_link(self._strip_protocol(path))
 
-    def exists(self, path: Path, **_: Any) -> bool:
-        return self._kind(path) is not None
-
-    def lexists(self, path: Path, **_: Any) -> bool:
-        return self._kind(path, follow=False) is not None
-
-    def isdir(self, path: Path) -> bool:
-        return self._kind(path) == "directory"
-
-    def isfile(self, path: Path) -> bool:
-        return self._kind(path) == "file"
-
-    def walk(
-        self, path: Path, maxdepth: int | None = None, topdown: bool = True, on_error: Any = None, **options: Any
-    ) -> Iterator[tuple[str, Any, Any]]:
-        # fsspec does not pass `on_error` to the subdirectories, so the default applies there.
-        yield from super().walk(path, maxdepth, topdown, on_error or _raise_unless_absent, **options)
-
-    def modified(self, path: Path) -> datetime.datetime:
-        return datetime.datetime.fromtimestamp(self.info(path)["mtime"], datetime.UTC)
+    def get_mapper(
+        self, root: str = "", check: bool = False, create: bool = False, missing_exceptions: Any = None
+    ) -> Mapper:
+        return Mapper(root, self, check, create, missing_exceptions)
 
     def mkdir(self, path: Path, create_parents: bool = True, **_: Any) -> None:
         name = self._strip_protocol(path)
@@ -196,110 +198,129 @@ class FileSystem(AbstractFileSystem):  # type: ignore[misc]
     def rm_file(self, path: Path) -> None:
         self._cluster.remove_file(self._strip_protocol(path))
 
-    def rm(self, path: Path | Sequence[Path], recursive: bool = False, maxdepth: int | None = None) -> None:
-        """Removes files, and with `recursive` trees. It follows no link, and a name goes before a pattern."""
-        names: list[str] = []
-        for one in [path] if isinstance(path, str | os.PathLike) else path:
-            name = self._strip_protocol(one)
-            if name == "/":
-                raise OSError(errno.EINVAL, "the root cannot be removed", name)
-            is_pattern = glob.has_magic(name) and not self.lexists(name)
-            names += is_pattern and self.glob(name, maxdepth=maxdepth) or [name]
-        # Entries go before their directories.
-        for name in sorted(set(names), reverse=True):
-            self._remove(name, self._cluster.stat(name, False)[0], maxdepth if recursive else -1)
-
-    def _remove(self, name: str, kind: str, depth: int | None) -> None:
-        if kind != "directory" or depth == -1:
-            self._cluster.remove_file(name)
-            return
-        if posixpath.basename(name) in (".", ".."):
-            raise OSError(errno.EINVAL, "the path ends with `.` or `..`", name)
-        for entry, stat in self._cluster.read_dir(name) if depth != 0 else []:
-            with contextlib.suppress(FileNotFoundError):
-                self._remove(posixpath.join(name, entry), stat[0], depth and depth - 1)
-        self._cluster.remove_dir(name)
-
-    def cp_file(self, path1: Path, path2: Path, **_: Any) -> None:
-        if self.isdir(path1):
-            self.makedirs(path2, exist_ok=True)
-            return
-        with self.open(path1) as source, self.open(path2, "wb") as target:
-            shutil.copyfileobj(source, target, 1 << 20)
-
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> None:
-        """Renames, as the command `mv` does. Only a file that enters another quota may be copied instead."""
+        """Gives files the paths that `copy` would give them. It renames wherever it can, and moves a link itself."""
         if isinstance(path1, list) and isinstance(path2, list):
             pairs = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
         else:
-            sources, target = self._strip_protocol(path1), self._strip_protocol(path2)
-            is_one = isinstance(sources, str) and (not glob.has_magic(sources) or self.lexists(sources))
-            if isinstance(sources, str):
-                sources = not is_one and self.glob(sources, maxdepth=maxdepth) or [sources]
-            is_into = not is_one or str(path2).endswith("/") or sources != [target] and self.isdir(target)
-            pairs = [(one, posixpath.join(target, posixpath.basename(one)) if is_into else target) for one in sources]
+            pairs = self._plan_move(path1, stringify_path(path2), recursive, maxdepth)
         if len({to for _, to in pairs}) < len(pairs):
             raise FileExistsError(errno.EEXIST, "several sources would get the same name", str(path2))
         for source, to in pairs:
-            self._move(source, to)
-
-    def _move(self, source: str, to: str) -> None:
-        kind = self._cluster.stat(source, False)[0]
-        if self.auto_mkdir:
-            self._cluster.create_dir_all(posixpath.dirname(to))
-        try:
-            self._cluster.rename(source, to)
-        except OSError as error:
-            if error.errno != errno.EXDEV or kind != "file":
+            self._cluster.stat(source, False)
+            if self.auto_mkdir:
+                self._cluster.create_dir_all(posixpath.dirname(to))
+            try:
+                self._cluster.move_to(source, to)
+            except OSError as error:
                 raise OSError(error.errno, error.strerror, source, None, to) from None
-            self.cp_file(source, to)
-            self.rm_file(source)
+
+    def _plan_move(self, path1: Any, path2: str, recursive: bool, maxdepth: int | None) -> list[tuple[str, str]]:
+        source, target = self._strip_protocol(path1), self._strip_protocol(path2)
+        if isinstance(source, list):
+            return [(one, posixpath.join(target, posixpath.basename(one))) for one in source]
+        if glob.has_magic(source) and not self.lexists(source):
+            names = self.glob(source, maxdepth=maxdepth, follow_links=False) or [source]
+            # As in `copy`, the only match of a pattern keeps its name, unless it is a directory with entries.
+            is_tree = recursive and self._kind(names[0], False) == "directory" and self.ls(names[0], detail=False)
+            is_into = len(names) == 1 and not is_tree
+            depth = maxdepth and maxdepth - 1
+        else:
+            names, depth = [source], maxdepth
+            means_content = stringify_path(path1).endswith("/")
+            if means_content and self._cluster.stat(source, False)[0] != "directory":
+                raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), source)
+            is_into = not means_content and (path2.endswith("/") or source != target and self.isdir(target))
+        if recursive and maxdepth is not None:
+            # Deeper files stay, and so do their directories.
+            is_directory = {name: self._kind(name, False) == "directory" for name in names}
+            files = {name for name in names if not is_directory[name]}
+            for name in names:
+                files.update(self.find(name, depth, follow_links=False) if is_directory[name] and depth else [])
+            names = sorted(files)
+            is_into = is_into or len(names) == 1 and path2.endswith("/")
+        targets = other_paths(names, target, exists=is_into) if names else []
+        # An entry moves with its directory.
+        moved = set(names)
+        is_top = (moved.isdisjoint(map(str, pathlib.PurePosixPath(name).parents)) for name in names)
+        return [(name, to or "/") for name, to, top in zip(names, targets, is_top, strict=True) if top]
 
     def pipe_file(self, path: Path, value: bytes, mode: str = "overwrite", **options: Any) -> None:
         with self.open(path, "xb" if mode == "create" else "wb", **options) as file:
             file.write(value)
 
+    def put_file(
+        self, lpath: Path, rpath: Path, callback: Callback = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any
+    ) -> None:
+        if os.path.isdir(lpath):
+            self.makedirs(rpath, exist_ok=mode != "create")
+            return
+        with open(lpath, "rb", buffering=0) as source:
+            callback.set_size(os.fstat(source.fileno()).st_size)
+            self._cluster.create_dir_all(self._parent(self._strip_protocol(rpath)))
+            with self.open(rpath, "xb" if mode == "create" else "wb", **options) as target:
+                _pump(source, target, callback)
+
+    def get_file(
+        self, rpath: Path, lpath: Any = None, callback: Callback = DEFAULT_CALLBACK, outfile: Any = None, **options: Any
+    ) -> None:
+        """Downloads one version of a file. A local file appears whole or not at all."""
+        if outfile is None and isfilelike(lpath):
+            outfile = lpath
+        if outfile is None and self.isdir(rpath):
+            os.makedirs(lpath, exist_ok=True)
+            return
+
+        def download() -> None:
+            with self.open(rpath, **options) as source, contextlib.ExitStack() as stack:
+                target = stack.enter_context(whole_file(lpath)) if outfile is None else outfile
+                callback.set_size(getattr(source, "size", None))
+                callback.absolute_update(0)
+                with _one_version(source):
+                    _pump(source, target, callback)
+
+        # A stream cannot take bytes back.
+        is_stream = outfile is not None or os.path.exists(lpath) and not os.path.isfile(lpath)
+        download() if is_stream else _again_if_stale(download)
+
     def cat_file(self, path: Path, start: int | None = None, end: int | None = None, **options: Any) -> bytes:
-        with self.open(path, **options) as file:
-            if start is None and end is None:
-                return bytes(file.read())
-            first, last, _ = slice(start, end).indices(file.size)
-            file.seek(first)
-            return bytes(file.read(max(last - first, 0)))
+        """Returns bytes of one version of a file, even if another program rewrites or replaces it meanwhile."""
 
-    def cat_ranges(
-        self,
-        paths: Sequence[Path],
-        starts: Bounds,
-        ends: Bounds,
-        max_gap: Any = None,
-        on_error: str = "return",
-        **_: Any,
-    ) -> list[bytes | OSError]:
-        """Reads the ranges in parallel. A failed one raises with `on_error="raise"`, and is returned otherwise."""
-        if isinstance(paths, str):
-            raise TypeError("paths must be a list")
-        names = [self._strip_protocol(path) for path in paths]
-        ranges = zip(names, _each(starts, len(names)), _each(ends, len(names)), strict=True)
-        results = self._cluster.read_ranges(list(ranges))
-        for result in results:
-            if isinstance(result, OSError) and on_error != "return":
-                raise result
-        return results
+        def read() -> bytes:
+            with self.open(path, **options) as file, _one_version(file):
+                if start is None and end is None:
+                    return bytes(file.read())
+                first, last, _ = slice(start, end).indices(file.size)
+                file.seek(first)
+                return bytes(file.read(max(last - first, 0)))
+
+        return _again_if_stale(read)
 
 
-def _info(name: str, stat: Stat) -> dict[str, Any]:
-    return dict(zip(_KEYS, stat, strict=True), name=name)
+def _pump(source: Any, target: Any, callback: Callback) -> None:
+    while data := source.read(1 << 20):
+        target.write(data)
+        callback.relative_update(len(data))
 
 
-def _each(bounds: Any, count: int) -> list[int | None]:
-    every = bounds if hasattr(bounds, "__len__") else [bounds] * count
-    return [None if bound is None else operator.index(bound) for bound in every]
+@contextlib.contextmanager
+def _one_version(file: Any) -> Iterator[None]:
+    """Fails if another program has emptied the file during the block. A decompressor has its own checksum."""
+    handle = file._open() if isinstance(file, File) else None
+    before = handle and handle.rewrites()
+    yield
+    if handle and handle.rewrites() != before:
+        raise OSError(errno.ESTALE, "another program has rewritten the file during the read", file.path)
 
 
-def _raise_unless_absent(error: OSError) -> None:
-    if not isinstance(error, _ABSENT):
-        raise error
+def _again_if_stale(read: Callable[[], T]) -> T:
+    for _ in range(1, ATTEMPTS_MAX):
+        try:
+            return read()
+        except OSError as error:
+            if error.errno != errno.ESTALE:
+                raise
+    return read()
 
 
 # The wheel's entry point does the same, unless the package is only on the path.

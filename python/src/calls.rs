@@ -137,6 +137,8 @@ pub fn exception(error: &Error, path: Option<&Path>) -> PyErr {
         ErrorKind::StorageFull => libc::ENOSPC,
         ErrorKind::QuotaExceeded => libc::EDQUOT,
         ErrorKind::ReadOnlyFilesystem => libc::EROFS,
+        ErrorKind::StaleNetworkFileHandle => libc::ESTALE,
+        ErrorKind::ExecutableFileBusy => libc::ETXTBSY,
         ErrorKind::TimedOut => libc::ETIMEDOUT,
         _ => libc::EIO,
     });

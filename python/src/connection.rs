@@ -1,35 +1,26 @@
 //! [`Connection`]: the calls that take a path.
 
 use crate::{
-    calls::{Effect, exception, guarded, run},
+    calls::{Effect, guarded, run},
     file::Handle,
     fork::{Local, note_awake},
 };
 use dfs_client::{FileSystem, Metadata, Mode, Options};
-use pyo3::{exceptions::PyValueError, prelude::*, types::PyBytes};
+use pyo3::{exceptions::PyValueError, prelude::*};
 use std::{
     ffi::OsString,
     io::Result,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    thread,
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
-
-/// The most ranges that one call fetches at once.
-const RANGES_AT_ONCE: usize = 16;
 
 /// The time for the end of a session. All closed files are durable by then.
 const FAREWELL: Duration = Duration::from_secs(2);
 
 /// The kind, size, time of modification, mode, owner, group and inode.
 type Stat = (&'static str, u64, f64, u32, u32, u32, u64);
-
-/// A path, with the bounds of a slice in Python.
-type Range = (PathBuf, Option<i64>, Option<i64>);
 
 fn stat_of(found: &Metadata) -> Stat {
     let kinds = [
@@ -62,6 +53,10 @@ fn stat_of(found: &Metadata) -> Stat {
 pub struct Connection(Local<FileSystem>);
 
 impl Connection {
+    pub fn dfs(&self) -> Result<&Arc<FileSystem>> {
+        self.0.get()
+    }
+
     fn at<T: Send + 'static>(
         &self,
         py: Python<'_>,
@@ -82,9 +77,11 @@ impl Connection {
         master: Option<String>,
         identity: Option<PathBuf>,
         timeout: Option<f64>,
+        at: Option<String>,
     ) -> PyResult<Self> {
         let mut options = Options::default();
         (options.master, options.identity, options.on_wake) = (master, identity, note_awake);
+        options.at = at;
         if let Some(seconds) = timeout {
             if seconds.is_nan() || seconds <= 0.0 {
                 return Err(PyValueError::new_err(
@@ -113,15 +110,16 @@ impl Connection {
             "rb" => Mode::Read,
             "r+b" | "rb+" => Mode::Update,
             "ab" => Mode::Append,
+            "a+b" | "ab+" => Mode::AppendAndRead,
             "wb" | "w+b" | "wb+" => Mode::Replace,
             "xb" | "x+b" | "xb+" => Mode::New,
             _ => {
                 return Err(PyValueError::new_err(format!(
-                    "dfs has no mode {mode:?}; use r, r+, w, w+, x or a"
+                    "dfs has no mode {mode:?}; use r, w, x or a, each with or without +"
                 )));
             }
         };
-        let effect = if mode == Mode::Append {
+        let effect = if matches!(mode, Mode::Append | Mode::AppendAndRead) {
             Effect::Change
         } else {
             Effect::None
@@ -133,8 +131,8 @@ impl Connection {
     }
 
     fn reopen(&self, py: Python<'_>, path: PathBuf, ino: u64) -> PyResult<Handle> {
-        let file = self.at(py, path.clone(), Effect::None, move |dfs, _| {
-            dfs.reopen(ino)
+        let file = self.at(py, path.clone(), Effect::None, move |dfs, path| {
+            dfs.reopen(path, ino)
         })?;
         Ok(Handle::new(file, path))
     }
@@ -166,8 +164,36 @@ impl Connection {
         })
     }
 
-    fn rename(&self, py: Python<'_>, path: PathBuf, to: PathBuf) -> PyResult<()> {
-        self.at(py, path, Effect::Change, |dfs, path| dfs.rename(path, to))
+    fn move_to(&self, py: Python<'_>, path: PathBuf, to: PathBuf) -> PyResult<()> {
+        self.at(py, path, Effect::Change, |dfs, path| dfs.move_to(path, to))
+    }
+
+    fn symlink(&self, py: Python<'_>, target: PathBuf, path: PathBuf) -> PyResult<()> {
+        self.at(py, path, Effect::Change, |dfs, path| {
+            dfs.symlink(target, path)
+        })
+    }
+
+    fn hard_link(&self, py: Python<'_>, original: PathBuf, path: PathBuf) -> PyResult<()> {
+        self.at(py, path, Effect::Change, |dfs, path| {
+            dfs.hard_link(original, path)
+        })
+    }
+
+    fn read_link(&self, py: Python<'_>, path: PathBuf) -> PyResult<OsString> {
+        self.at(py, path, Effect::None, |dfs, path| {
+            dfs.read_link(path).map(OsString::from)
+        })
+    }
+
+    fn chmod(&self, py: Python<'_>, path: PathBuf, mode: u32) -> PyResult<()> {
+        self.at(py, path, Effect::Change, move |dfs, path| {
+            dfs.set_permissions(path, PermissionsExt::from_mode(mode))
+        })
+    }
+
+    fn touch(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
+        self.at(py, path, Effect::Change, |dfs, path| dfs.touch(path))
     }
 
     fn remove_file(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
@@ -178,77 +204,8 @@ impl Connection {
         self.at(py, path, Effect::Change, |dfs, path| dfs.remove_dir(path))
     }
 
-    /// Returns the bytes or the exception of each range.
-    fn read_ranges(&self, py: Python<'_>, ranges: Vec<Range>) -> PyResult<Vec<Py<PyAny>>> {
-        let (dfs, ranges) = (self.0.get()?.clone(), Arc::new(ranges));
-        let (shared, next) = (ranges.clone(), Arc::new(AtomicUsize::new(0)));
-        let taken = next.clone();
-        let results = run(py, (None, Effect::None), move || {
-            Ok(read_all(&dfs, &shared, &taken))
-        });
-        // After Ctrl-C, the threads begin no further range.
-        next.store(ranges.len(), Ordering::Relaxed);
-        let converted = results?.into_iter().map(|(at, result)| match result {
-            Ok(bytes) => PyBytes::new(py, &bytes).into_any().unbind(),
-            Err(error) => exception(&error, Some(&ranges[at].0))
-                .into_value(py)
-                .into_any(),
-        });
-        Ok(converted.collect())
+    fn find_snapshot(&self, py: Python<'_>, at: String) -> PyResult<String> {
+        let dfs = self.dfs()?.clone();
+        run(py, (None, Effect::None), move || dfs.find_snapshot(&at))
     }
-}
-
-/// Reads the ranges from number `next` on, and returns the results with their numbers, in order.
-fn read_all(
-    dfs: &FileSystem,
-    ranges: &[Range],
-    next: &AtomicUsize,
-) -> Vec<(usize, Result<Vec<u8>>)> {
-    let work = || {
-        let take = || {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            ranges
-                .get(at)
-                .map(|range| (at, guarded(|| read_range(dfs, range))))
-        };
-        Vec::from_iter(std::iter::from_fn(take))
-    };
-    // This thread will wait for the others, which must pass the gate.
-    note_awake(false);
-    let mut results = thread::scope(|scope| {
-        let start = |_| thread::Builder::new().spawn_scoped(scope, work).ok();
-        let others = Vec::from_iter((1..ranges.len().min(RANGES_AT_ONCE)).map_while(start));
-        let mut all = work();
-        all.extend(
-            others
-                .into_iter()
-                .flat_map(|other| other.join().expect("panics are caught")),
-        );
-        all
-    });
-    note_awake(true);
-    results.sort_by_key(|(at, _)| *at);
-    results
-}
-
-fn read_range(dfs: &FileSystem, (path, start, end): &Range) -> Result<Vec<u8>> {
-    let file = dfs.open(path)?;
-    let size = file.metadata()?.len();
-    let [start, end] = [(start, 0), (end, size)].map(|(bound, default)| match *bound {
-        None => default,
-        Some(back @ ..0) => size.saturating_add_signed(back),
-        Some(offset) => size.min(offset.unsigned_abs()),
-    });
-    let (len, mut bytes) = (
-        usize::try_from(end.saturating_sub(start)).unwrap_or(usize::MAX),
-        Vec::new(),
-    );
-    bytes.try_reserve_exact(len)?;
-    while bytes.len() < len {
-        match file.read_bytes_at(len - bytes.len(), start + bytes.len() as u64)? {
-            part if part.is_empty() => break,
-            part => bytes.extend_from_slice(&part),
-        }
-    }
-    Ok(bytes)
 }

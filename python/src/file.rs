@@ -3,18 +3,28 @@
 use crate::{
     calls::{Effect, exception, guarded, run},
     fork::Local,
+    owed::{self, Owed},
+    writer::Writer,
 };
-use dfs_client::File;
+use dfs_client::{File, Metadata};
 use pyo3::{prelude::*, types::PyBytes};
-use std::{io::Result, path::PathBuf};
+use std::{
+    io::Result,
+    path::PathBuf,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 /// A smaller copy takes less time than the release of the interpreter's lock.
 const DETACHED_BYTES_MIN: usize = 64 << 10;
 
+/// The handles that this process has made.
+static HANDLES: AtomicU64 = AtomicU64::new(0);
+
 /// An open file. It has no position.
 #[pyclass(frozen, module = "dfs._native")]
 pub struct Handle {
-    file: Local<File>,
+    writer: Local<Writer>,
+    number: u64,
     path: PathBuf,
     /// The number of the inode.
     #[pyo3(get)]
@@ -25,9 +35,28 @@ impl Handle {
     pub fn new(file: File, path: PathBuf) -> Handle {
         Handle {
             ino: file.ino(),
-            file: Local::new(file),
+            writer: Local::new(Writer::new(file)),
+            number: HANDLES.fetch_add(1, Ordering::Relaxed),
             path,
         }
+    }
+
+    fn take_owed(&self) -> Option<Owed> {
+        owed::all().remove(&self.number)
+    }
+
+    /// Returns whether the exit status will decide about the file, because the interpreter is ending.
+    fn leave_to_exit(&self) -> bool {
+        owed::is_ending()
+            && owed::all()
+                .get_mut(&self.number)
+                .map(|owed| owed.is_due = true)
+                .is_some()
+    }
+
+    fn metadata(&self, py: Python<'_>) -> PyResult<Metadata> {
+        let known = self.at_once(py, 0, |file| Ok(file.try_metadata()))?;
+        known.map_or_else(|| self.wait(py, Effect::None, File::metadata), Ok)
     }
 
     fn named<T>(&self, result: Result<T>) -> PyResult<T> {
@@ -40,8 +69,8 @@ impl Handle {
         effect: Effect,
         call: impl FnOnce(&File) -> Result<T> + Send + 'static,
     ) -> PyResult<T> {
-        let file = self.named(self.file.get())?.clone();
-        run(py, (Some(&self.path), effect), move || call(&file))
+        let writer = self.named(self.writer.get())?.clone();
+        run(py, (Some(&self.path), effect), move || call(&writer.file))
     }
 
     /// Runs a call that never waits, and that copies up to `bytes`.
@@ -51,7 +80,7 @@ impl Handle {
         bytes: usize,
         call: impl FnOnce(&File) -> Result<T> + Send,
     ) -> PyResult<T> {
-        let work = || guarded(|| call(self.file.get()?));
+        let work = || guarded(|| call(&self.writer.get()?.file));
         self.named(match bytes {
             DETACHED_BYTES_MIN.. => py.detach(work),
             _ => work(),
@@ -62,18 +91,24 @@ impl Handle {
 #[pymethods]
 impl Handle {
     fn is_inherited(&self) -> bool {
-        self.file.is_inherited()
+        self.writer.is_inherited()
     }
 
     fn size(&self, py: Python<'_>) -> PyResult<u64> {
-        let known = self.at_once(py, 0, |file| Ok(file.try_metadata()))?;
-        Ok(known
-            .map_or_else(|| self.wait(py, Effect::None, File::metadata), Ok)?
-            .len())
+        self.flush(py)?;
+        let size = self.metadata(py)?.len();
+        self.named(self.writer.get())?.note_size(size);
+        Ok(size)
+    }
+
+    /// A number that changes when a program empties the file to rewrite it.
+    fn rewrites(&self, py: Python<'_>) -> PyResult<u32> {
+        Ok(self.metadata(py)?.rewrites())
     }
 
     /// Returns `len` bytes, or fewer at the end of the file.
     fn read<'py>(&self, py: Python<'py>, len: usize, offset: u64) -> PyResult<Bound<'py, PyBytes>> {
+        self.flush(py)?;
         let mut filled = 0;
         let bytes = PyBytes::new_with(py, len, |buffer| {
             while filled < len {
@@ -117,13 +152,93 @@ impl Handle {
         }
     }
 
+    /// Adds a record to a buffer of about `limit` bytes, and returns the expected offset after it.
+    fn append(&self, py: Python<'_>, record: &[u8], limit: usize) -> PyResult<u64> {
+        loop {
+            let writer = self.named(self.writer.get())?;
+            if let Some(end) = writer.try_append(record, limit) {
+                if record.len() >= limit {
+                    self.flush(py)?;
+                }
+                return Ok(end);
+            }
+            self.flush(py)?;
+        }
+    }
+
+    /// Sends the buffered appends.
+    fn flush(&self, py: Python<'_>) -> PyResult<()> {
+        let writer = self.named(self.writer.get())?.clone();
+        match writer.has_appends() {
+            true => run(py, (Some(&self.path), Effect::Change), move || {
+                writer.flush()
+            }),
+            false => Ok(()),
+        }
+    }
+
     fn truncate(&self, py: Python<'_>, size: u64) -> PyResult<()> {
-        self.wait(py, Effect::Change, move |file| file.set_len(size))
+        self.flush(py)?;
+        self.wait(py, Effect::Change, move |file| file.set_len(size))?;
+        self.named(self.writer.get())?.note_size(size);
+        Ok(())
+    }
+
+    /// Prevents that a draft with a missing part gets its name.
+    fn note_gap(&self) {
+        if let Ok(writer) = self.writer.get() {
+            writer.note_gap();
+        }
+    }
+
+    /// Has the file stored when this handle is freed. If it `is_due`, a good end of the program does so too.
+    fn owe(&self, is_draft: bool, is_due: bool) {
+        let (writer, path) = (self.writer.clone(), self.path.clone());
+        owed::all().insert(
+            self.number,
+            Owed {
+                writer,
+                path,
+                is_draft,
+                is_due,
+            },
+        );
+    }
+
+    /// Takes back [`Handle::owe`].
+    fn discard(&self) {
+        drop(self.take_owed());
     }
 
     fn commit(&self, py: Python<'_>) -> PyResult<()> {
+        if self.leave_to_exit() {
+            return Ok(());
+        }
+        self.discard();
+        self.flush(py)?;
         // After Ctrl-C during the longer first step, a draft gets no name.
         self.wait(py, Effect::Change, File::sync_all)?;
         self.wait(py, Effect::Change, File::commit)
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if self.writer.is_inherited() || self.leave_to_exit() || self.take_owed().is_none() {
+            return;
+        }
+        Python::attach(|py| {
+            // An exception that unwinds the stack may have freed the handle.
+            let pending = PyErr::take(py);
+            let writer = self.writer.clone();
+            if let Err(error) = run(py, (None, Effect::Change), move || {
+                writer.get()?.store_unclosed()
+            }) {
+                owed::report_loss(&self.path, &error);
+            }
+            if let Some(pending) = pending {
+                pending.restore(py);
+            }
+        });
     }
 }

@@ -112,6 +112,15 @@ impl<T> Local<T> {
     }
 }
 
+impl<T> Clone for Local<T> {
+    fn clone(&self) -> Local<T> {
+        Local {
+            value: self.value.clone(),
+            ..*self
+        }
+    }
+}
+
 impl<T> Drop for Local<T> {
     fn drop(&mut self) {
         let value = self.value.take();

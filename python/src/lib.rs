@@ -2,10 +2,13 @@
 //!
 //! `calls` runs each call without the interpreter's lock, and `fork` makes a fork safe at any time.
 
+mod bulk;
 mod calls;
 mod connection;
 mod file;
 mod fork;
+mod owed;
+mod writer;
 
 use pyo3::prelude::*;
 
@@ -20,7 +23,15 @@ fn panic(py: Python<'_>) -> PyResult<()> {
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     fork::prepare()?;
+    owed::prepare()?;
+    module.add("ATTEMPTS_MAX", dfs_client::tree::ATTEMPTS_MAX)?;
+    module.add_function(wrap_pyfunction!(owed::owes_files, module)?)?;
+    module.add_function(wrap_pyfunction!(owed::settle_files, module)?)?;
     module.add_class::<connection::Connection>()?;
     module.add_class::<file::Handle>()?;
+    module.add_function(wrap_pyfunction!(bulk::read_files, module)?)?;
+    module.add_function(wrap_pyfunction!(bulk::read_ranges, module)?)?;
+    module.add_function(wrap_pyfunction!(bulk::remove, module)?)?;
+    module.add_function(wrap_pyfunction!(bulk::write_files, module)?)?;
     module.add_function(wrap_pyfunction!(panic, module)?)
 }

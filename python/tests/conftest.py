@@ -22,7 +22,7 @@ def fs():
 @pytest.fixture
 def top(fs, request):
     """An empty directory in the cluster."""
-    path = f"/{request.node.name}"
+    path = "/" + request.node.name.replace("[", "-").replace("]", "").replace(" ", "-")
     fs.mkdir(path)
     return path
 

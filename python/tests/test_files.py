@@ -8,8 +8,7 @@ import pickle
 import random
 from concurrent.futures import ThreadPoolExecutor
 
-import pandas
-import pyarrow.parquet
+import fsspec
 import pytest
 
 import dfs
@@ -28,7 +27,14 @@ def test_a_file_behaves_like_one_in_memory(fs, top):
         assert file.write(array.array("i", [1, 2])) == model.write(array.array("i", [1, 2]))
     content = model.getvalue()
     with fs.open(f"{top}/a") as file:
-        assert list(file) == io.BytesIO(content).readlines()
+        model.seek(0)
+        # A loop over lines continues wherever another call has left the position.
+        for line in file:
+            assert (line, file.tell()) == (model.readline(), model.tell())
+            if rng.random() < 0.02:
+                name, size = rng.choice(["read", "readline"]), rng.choice([0, 1, 100, 9000])
+                assert getattr(file, name)(size) == getattr(model, name)(size)
+        assert model.tell() == len(content)
         file.seek(-len(content), os.SEEK_END)
         buffer = bytearray(len(content) + 5)
         assert buffer[: file.readinto(buffer)] == content
@@ -53,12 +59,10 @@ def test_a_draft_appears_whole_or_not_at_all(fs, top, shell):
             file.write("half")
             raise KeyError
 
-    def fail_in_pandas():
-        class Unprintable:
-            def __str__(self):
-                raise KeyError
-
-        pandas.DataFrame({"a": [1] * 200_000 + [Unprintable()]}).to_csv(f"dfs://{path}")
+    def fail_in_fsspec():
+        with fsspec.open(f"dfs://{path}", "wt", compression="gzip") as file:
+            file.write("half")
+            raise KeyError
 
     def fail_in_a_transaction():
         with fs.transaction:
@@ -70,16 +74,10 @@ def test_a_draft_appears_whole_or_not_at_all(fs, top, shell):
             file.write(b"half")
             raise KeyError
 
-    for failure in (fail_inside, fail_in_a_compressor, fail_in_a_wrapper, fail_in_pandas, fail_in_a_transaction):
+    for failure in (fail_inside, fail_in_a_compressor, fail_in_a_wrapper, fail_in_fsspec, fail_in_a_transaction):
         with pytest.raises(KeyError):
             failure()
         assert fs.cat(f"{top}/*") == {path: b"old"}, failure
-    for mode, half in (("wb", b"half"), ("w", "half")):
-        with pytest.warns(RuntimeWarning, match="never closed"):
-            fs.open(path, mode).write(half)
-    table = pyarrow.table({"a": [1]})
-    with pytest.warns(RuntimeWarning, match="never closed"):
-        pyarrow.parquet.ParquetWriter(path, table.schema, filesystem=fs).write_table(table)
     with fs.open(path, "wb") as file:
         file.write(b"new")
         assert shell(f"ls -A mnt/dfs{top}; cat mnt/dfs{path}") == "a\nold"
@@ -110,11 +108,6 @@ def test_a_url_with_another_master_is_refused(fs, top):
     assert fs.exists(f"dfs://{top}")
 
 
-def test_a_link_out_of_the_file_system_is_only_a_link(fs, top, shell):
-    shell(f"ln -s /etc/passwd mnt/dfs{top}/a")
-    assert (fs.info(f"{top}/a")["type"], fs.du(top)) == ("link", len("/etc/passwd"))
-
-
 def test_a_later_exit_handler_can_close_a_draft(fs, top, python):
     code = f"import atexit; atexit.register(lambda: file.close()); import dfs; file = dfs.FileSystem().open('{top}/a', 'w')"
     assert python(f"os.execv(sys.executable, [sys.executable, '-c', {code!r}])").communicate() == ("", "")
@@ -132,7 +125,7 @@ def test_only_one_of_two_exclusive_drafts_appears(fs, top):
 
 def test_the_end_of_a_program_discards_drafts_and_completes_appends(fs, top, python):
     code = f"a, b = fs.open('{top}/log', 'a'), fs.open('{top}/draft', 'w'); a.write('line'); b.write('half'); 1 / 0"
-    assert "never closed" in python(code).communicate()[1]
+    assert "discarded" in python(code).communicate()[1]
     assert fs.cat(f"{top}/*") == {f"{top}/log": b"line"}
 
 

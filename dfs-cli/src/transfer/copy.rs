@@ -10,10 +10,9 @@ use super::{
     operand::{Operand, Route},
 };
 use crate::{admin::this_user, args::CopyOptions, failure::Failure};
-use dfs_client::tree::{Stat, Update, check_regular, draft_name, for_anyone, unless};
+use dfs_client::tree::{Stat, Update, check_regular, draft_name, for_anyone, for_each, unless};
 use dfs_proto::{attr::FileKind, change::Make};
 use nix::errno::Errno;
-use parking_lot::Mutex;
 use std::{
     collections::HashSet,
     fs::File,
@@ -97,16 +96,11 @@ fn copy_at_once(
     };
     let copier = Copier { job, user, keep };
     let (files, queue) = sync_channel::<(FileKind, Task<'_>)>(QUEUE_MAX);
-    let queue = Mutex::new(queue);
-    let next = || queue.lock().recv().ok();
+    let copy = |(kind, (from, to, _directory)): (FileKind, Task<'_>)| {
+        job.report(copy_entry(copier, links, kind, &from, &to));
+    };
     thread::scope(|scope| {
-        for _ in 0..FILES_MAX {
-            scope.spawn(|| {
-                while let Some((kind, (from, to, _directory))) = next() {
-                    job.report(copy_entry(copier, links, kind, &from, &to));
-                }
-            });
-        }
+        scope.spawn(|| for_each(queue.into_iter(), (FILES_MAX, |_| {}), copy));
         let mut walk = Walk {
             copier,
             is_tree,

@@ -1,14 +1,16 @@
 //! Removes operands as rm(1) reads them. It follows no symbolic link, and asks no questions.
 
 use super::{
-    entry::Entry,
     job::{Job, cannot},
     operand::Operand,
 };
 use crate::args::RemoveOptions;
-use dfs_client::tree::unless;
-use dfs_proto::attr::FileKind;
-use std::io::{Error, ErrorKind, Result};
+use dfs_client::tree::{Directory, remove_tree};
+use dfs_proto::{attr::FileKind, name::Name};
+use std::{
+    io::{Error, ErrorKind, Result},
+    ops::ControlFlow,
+};
 
 /// Removes one operand, and reports its failures to the job.
 pub(super) fn remove(job: &Job, options: RemoveOptions, operand: &Operand) {
@@ -24,7 +26,7 @@ pub(super) fn remove(job: &Job, options: RemoveOptions, operand: &Operand) {
     job.report(removed.map_err(cannot("remove", &operand.shown())));
 }
 
-fn remove_operand(job: &Job, options: RemoveOptions, operand: &Operand) -> Result<bool> {
+fn remove_operand(job: &Job, options: RemoveOptions, operand: &Operand) -> Result<()> {
     let entry = operand.resolve(false)?;
     let kind = entry.stat()?.kind;
     if operand.is_entrance {
@@ -40,38 +42,19 @@ fn remove_operand(job: &Job, options: RemoveOptions, operand: &Operand) -> Resul
     if kind == FileKind::Directory && !options.recursive {
         return Err(Error::other("it is a directory; -r removes a tree"));
     }
-    remove_entry(job, &entry, kind)
-}
-
-/// Returns `false` for a directory that stays because of a reported failure inside it.
-fn remove_entry(job: &Job, entry: &Entry, kind: FileKind) -> Result<bool> {
-    let mut is_empty = true;
-    if kind == FileKind::Directory {
-        let folder = entry.enter()?;
-        // An unreadable directory may be empty.
-        let entries = match folder.directory.list() {
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                return entry
-                    .parent
-                    .remove(entry.name()?, kind)
-                    .map(|()| true)
-                    .or(Err(error));
-            }
-            entries => entries?,
-        };
-        for (name, kind) in entries {
-            if job.check().is_err() {
-                return Ok(false);
-            }
-            let below = folder.entry(&name);
-            let removed = unless(ErrorKind::NotFound, remove_entry(job, &below, kind));
-            let removed = job.report(removed.map_err(cannot("remove", &below.shown)));
-            is_empty &= matches!(removed, Some(None | Some(true)));
-        }
-    }
-    if is_empty {
-        entry.parent.remove(entry.name()?, kind)?;
+    let remove = |parent: &dyn Directory, name: &Name, kind| {
+        parent.remove(name, kind)?;
         job.progress(|progress| progress.more(1));
-    }
-    Ok(is_empty)
+        Ok(())
+    };
+    let report = |names: &[Name], removed: Result<()>| {
+        let below = |path: String, name| format!("{}/{name}", path.trim_end_matches('/'));
+        let shown = || names.iter().fold(entry.shown.clone(), below);
+        job.report(removed.map_err(|error| cannot("remove", &shown())(error)));
+        job.check()
+            .map_or(ControlFlow::Break(()), ControlFlow::Continue)
+    };
+    let top = (entry.parent.clone(), entry.name()?.clone(), kind);
+    remove_tree(top, usize::MAX, remove, report);
+    Ok(())
 }

@@ -83,6 +83,12 @@ impl Demand {
         self.earn(if pays { NETWORK_CREDIT } else { 0 }, now);
     }
 
+    /// Makes the next miss worth an acquisition, for a caller with many changes that backs off by itself.
+    pub(crate) fn insist(&mut self, now: Duration) {
+        self.earn(0, now);
+        self.credit = self.credit.max(REQUEST_COST);
+    }
+
     /// Counts a miss. If an acquisition is due, returns its size, and for a walk the previous
     /// directory.
     pub(crate) fn missed(

@@ -154,7 +154,11 @@ async fn missed(
                 .acquired(acquired.unwrap_or(0));
             drop(only_one);
         });
-    let _ = timeout(WAIT_MAX, task::spawn_on(&core.runtime, acquiring)).await;
+    let _ = timeout(
+        WAIT_MAX,
+        task::spawn_on(&core.runtime, draft::carry(acquiring)),
+    )
+    .await;
 }
 
 /// Caches the layouts of files without opening them. Returns `None` if the master cannot do that.

@@ -3,6 +3,10 @@
 //! The caller caches that reply like one from the master, while it still holds the [`Draft`]. The
 //! next prediction starts from the cache.
 
+mod whole;
+
+pub(crate) use whole::{WholeFile, WholeReplies};
+
 use super::predict;
 use crate::program::Program;
 use crate::{
@@ -35,6 +39,23 @@ pub(crate) const DEFERRED_BYTES_MAX: u64 = 4 << 20;
 
 /// The number of a deferred creation's write lease. It precedes all that the master can choose.
 pub(crate) const PREDICTED_LEASE: u64 = 1;
+
+tokio::task_local!(static DEFERRING: bool);
+
+/// Turns write-behind on for the calls that `work` polls on this thread. Other calls of the client still wait for the master.
+pub(crate) fn deferring<T>(work: impl FnOnce() -> T) -> T {
+    DEFERRING.sync_scope(true, work)
+}
+
+/// Lets `work` retain the caller's [`deferring`] in another task.
+pub(crate) fn carry<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
+    DEFERRING.scope(DEFERRING.try_get().unwrap_or(false), work)
+}
+
+/// Whether write-behind is on for this caller.
+pub(crate) fn is_on(core: &Core) -> bool {
+    core.write_behind.load(Ordering::Relaxed) || DEFERRING.try_get().unwrap_or(false)
+}
 
 /// The locked window of a session that has room for one more change.
 pub(crate) struct Draft<'a> {
@@ -72,8 +93,7 @@ pub(crate) fn attempt<T>(
 
 /// Returns the live session, if write-behind is on.
 pub(crate) fn current(core: &Core) -> Option<Arc<Session>> {
-    let is_on = core.write_behind.load(Ordering::Relaxed);
-    is_on
+    is_on(core)
         .then(|| core.master.live_session())?
         .filter(|session| session.has_outbox.load(Ordering::Relaxed))
 }
@@ -257,21 +277,25 @@ impl Draft<'_> {
         let answer = self
             .predict(change)
             .filter(|answer| self.is_certain(change, answer))?;
-        let needs_sync = matches!(&answer, Changed::Renamed { attr, other: Some(other), .. } if other.stored > 0 && !is_inline(attr));
-        let attrs = answer.attrs();
-        let mut found: Vec<Stamp> = attrs
-            .iter()
+        let mut found: Vec<Stamp> = (answer.attrs().iter())
             .filter_map(|attr| self.leased(attr.inode))
             .map(|attr| Stamp::of(&attr))
             .collect();
         found.dedup();
-        let mut entry = Entry::new(change.clone(), self.time, attrs.first()?.inode, found);
+        Some(self.accept(change, answer, found))
+    }
+
+    /// Queues a change with its predicted `answer`, and the stamps of the inodes that it has `found`.
+    fn accept(&mut self, change: &Change, answer: Changed, found: Vec<Stamp>) -> Reply<Changed> {
+        let needs_sync = matches!(&answer, Changed::Renamed { attr, other: Some(other), .. } if other.stored > 0 && !is_inline(attr));
+        let attrs = answer.attrs();
+        let mut entry = Entry::new(change.clone(), self.time, attrs[0].inode, found);
         entry.step.writer = Program::current().map(|program| program.writer(attrs[0], false));
         entry.needs_sync = needs_sync;
         self.core.listings.deferred(change, &answer);
         let (mut inode, mut quota) = (None, None);
         if let (Change::Make { parent, .. }, Changed::Made { attr, .. }) = (change, &answer) {
-            inode = self.window.ids.as_mut()?.next().map(InodeId);
+            inode = self.window.ids.as_mut().and_then(Iterator::next);
             quota = self.quota(*parent);
             let terms = Terms {
                 quota,
@@ -280,14 +304,14 @@ impl Draft<'_> {
             self.window.leases.add(attr, terms, self.now);
         }
 
-        Some(Reply {
+        Reply {
             source: Source {
                 quota,
                 ..self.push(entry, &attrs)
             },
             writes: inode.map(|_| PREDICTED_LEASE),
             answer,
-        })
+        }
     }
 
     /// Defers the commit of bytes that end at offset `end` of `file`, which has no extended

@@ -67,6 +67,11 @@ impl PastFile {
         })
     }
 
+    /// The attributes in the snapshot.
+    pub fn attr(&self) -> &Attr {
+        &self.attr
+    }
+
     async fn locate(&self, from: u64) -> Result<(), Error> {
         let more = view(&self.core, &self.request, PastQuery::View(from))
             .await?

@@ -22,12 +22,30 @@ impl Dfs {
     /// fsync(2) of a directory: puts all acknowledged namespace changes into the synced log. Each
     /// handle fails once if a change of this directory was lost.
     pub async fn sync_directory(&self, directory: &DirectoryHandle) -> Result<(), Error> {
-        let DirectoryHandle { inode, losses } = directory;
+        let inode = directory.inode;
         // Without the lease, the directory may have another client's unsynced change.
-        if self.try_getattr(*inode).is_none() || !self.core.master.is_all_synced() {
-            self.core.master.sync_names(&[*inode]).await?;
+        if self.try_getattr(inode).is_none() || !self.core.master.is_all_synced() {
+            self.core.master.sync_names(&[inode]).await?;
         }
-        self.core.report_losses(*inode, losses).await
+        self.check_directory(directory).await
+    }
+
+    /// Waits until the master has applied the deferred changes of these directories, and if it `syncs`, until they are
+    /// durable. [`Dfs::check_directory`] then reports those that it has set aside.
+    pub(crate) async fn deliver(&self, directories: &[InodeId], syncs: bool) -> Result<(), Error> {
+        let master = &self.core.master;
+        if syncs && !master.is_all_synced() {
+            return master.sync_names(directories).await;
+        }
+        master.drain_current().await?;
+        master.follow_backlog(directories).await
+    }
+
+    /// Fails once if a change of this directory was lost.
+    pub(crate) async fn check_directory(&self, directory: &DirectoryHandle) -> Result<(), Error> {
+        self.core
+            .report_losses(directory.inode, &directory.losses)
+            .await
     }
 
     /// Like [`Dfs::sync_directory`], for all directories. Fails once if the end of a session may

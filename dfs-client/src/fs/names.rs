@@ -6,6 +6,7 @@ mod prefetch;
 mod rename;
 pub(crate) mod stalls;
 mod survey;
+mod whole;
 mod xattr;
 
 use crate::{

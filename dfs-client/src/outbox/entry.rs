@@ -41,6 +41,9 @@ pub(crate) struct Entry {
     /// The change replaces stored bytes, so those of its subject must be synced first (D3).
     #[serde(skip)]
     pub(crate) needs_sync: bool,
+    /// The master must apply the next change in the same transaction.
+    #[serde(skip)]
+    pub(crate) has_sequel: bool,
     /// See [`crate::Program::id`].
     #[serde(skip)]
     pub(crate) program: Option<u32>,
@@ -82,6 +85,7 @@ impl Entry {
             segments: Vec::new(),
             policy: None,
             needs_sync: false,
+            has_sequel: false,
             program: None,
             _space: None,
         }
@@ -94,6 +98,17 @@ impl Entry {
             durable: false,
         };
         Entry::new(change, time, found.inode, vec![found])
+    }
+
+    /// The number of these first entries that one request can take without parting any from its sequel.
+    pub(crate) fn count_whole<'a>(entries: impl Iterator<Item = &'a Entry>) -> usize {
+        let (mut all, mut whole) = (0, None);
+        for entry in entries {
+            all += 1;
+            whole = (!entry.has_sequel).then_some(all).or(whole);
+        }
+        // The sequel is void, so no request could take both.
+        whole.unwrap_or(all)
     }
 
     /// Writes the entry and its author to the journal.

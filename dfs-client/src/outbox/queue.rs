@@ -67,6 +67,17 @@ impl Queue {
         (self.last, is_first || self.has_batch() && !had_batch)
     }
 
+    /// Makes the changes after number `before` share one request.
+    pub(crate) fn join_after(&mut self, before: u64) {
+        let newest = self.entries.iter_mut().rev().map(|(_, entry)| entry);
+        for entry in newest
+            .skip(1)
+            .take_while(|entry| entry.step.number > before)
+        {
+            entry.has_sequel = true;
+        }
+    }
+
     fn has_batch(&self) -> bool {
         self.entries.len() >= BATCH_CHANGES_MAX || self.bytes >= BATCH_BYTES
     }
@@ -105,7 +116,7 @@ impl Queue {
                 entry.segments.is_empty()
                     || *first_policy.get_or_insert(entry.policy) == entry.policy
             });
-        let batch: Vec<Entry> = fitting.cloned().collect();
+        let batch = Vec::from_iter(self.entries().take(Entry::count_whole(fitting)).cloned());
         let last = self.applied() + batch.len() as u64;
         (batch, last)
     }
@@ -166,6 +177,23 @@ mod tests {
             queue.push(entry(None), MS);
         }
         assert!(queue.is_full(MS));
+    }
+
+    #[test]
+    fn no_batch_ends_amid_joined_changes() {
+        let mut queue = Queue::after(0, Journal::default());
+        for wanted in (0..300).map(|file| 1 + file / 200) {
+            let before = queue.last();
+            for content in [None, Some((1, wanted)), None] {
+                queue.push(entry(content), MS);
+            }
+            queue.join_after(before);
+        }
+        while queue.unapplied(None).is_some() {
+            let (batch, last) = queue.batch();
+            assert!(!batch.is_empty() && last % 3 == 0, "{last}");
+            queue.remove(last);
+        }
     }
 
     #[test]

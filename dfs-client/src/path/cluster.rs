@@ -5,6 +5,7 @@ use super::{
     tree::{Directory, Draft, Inode, Source, Stat, Update, draft_name, unless},
 };
 use crate::{
+    error::Error,
     file::Seek,
     fs::{handle::OpenFile, open::Opened},
 };
@@ -28,6 +29,9 @@ use std::{
 
 /// The bit of a directory's mode that reserves each entry for its owner.
 const STICKY: u16 = 0o1000;
+
+/// The most attempts of a call whose file is replaced each time.
+pub const ATTEMPTS_MAX: u32 = 30;
 
 /// An inode of a cluster.
 #[derive(Clone)]
@@ -57,28 +61,52 @@ impl Remote {
         }
     }
 
+    /// Waits for a call that has reached this inode by its path. The inode's removal then counts as an absent name.
+    pub(super) fn wait<T>(
+        &self,
+        call: impl Future<Output = std::result::Result<T, Error>>,
+    ) -> Result<T> {
+        self.session.wait(async {
+            call.await.map_err(|error| match error {
+                Error::Refused(FsError::Stale(inode))
+                    if inode == self.inode && self.file.is_none() =>
+                {
+                    FsError::NotFound.into()
+                }
+                error => error,
+            })
+        })
+    }
+
     pub(super) fn attr(&self) -> Result<Attr> {
         let at = &self.session;
+        if let Some(past) = at.past.get() {
+            return past.attr(self.inode);
+        }
         let known = self.file.as_ref().map(|file| file.attr());
         known
             .or_else(|| at.dfs.try_getattr(self.inode))
-            .map_or_else(|| at.wait(at.dfs.getattr(self.inode)), Ok)
+            .map_or_else(|| self.wait(at.dfs.getattr(self.inode)), Ok)
     }
 
     fn acl_of(&self, attr: &Attr) -> Result<Bytes> {
         let at = &self.session;
         let found = match attr.acls.access {
-            true => at.wait(at.dfs.acl(attr.inode, AclKind::Access))?,
+            true => self.wait(at.dfs.acl(attr.inode, AclKind::Access))?,
             false => None,
         };
         Ok(found.map(|found| found.bytes).unwrap_or_default())
     }
 
-    fn is_owner(&self, attr: &Attr) -> bool {
+    pub(super) fn is_owner(&self, attr: &Attr) -> bool {
         [0, attr.uid].contains(&self.session.user.uid)
     }
 
     pub(super) fn require(&self, wanted: u16, attr: &Attr) -> Result<()> {
+        if let Err(refusal) = self.session.check_present() {
+            // The master checks each read of a snapshot.
+            return (wanted & User::WRITE == 0).then_some(()).ok_or(refusal);
+        }
         let acl = match self.is_owner(attr) {
             true => Bytes::new(),
             false => self.acl_of(attr)?,
@@ -96,11 +124,14 @@ impl Remote {
     }
 
     pub(super) fn lookup(&self, name: &Name) -> Result<Attr> {
-        self.require(User::SEARCH, &self.attr()?)?;
         let at = &self.session;
+        if let Some(past) = at.past.get() {
+            return past.lookup(at, self.inode, name);
+        }
+        self.require(User::SEARCH, &self.attr()?)?;
         match at.dfs.try_lookup(self.inode, name) {
             Some(found) => Ok(found?),
-            None => at.wait(at.dfs.lookup(self.inode, name)),
+            None => self.wait(at.dfs.lookup(self.inode, name)),
         }
     }
 
@@ -117,10 +148,13 @@ impl Remote {
     }
 
     pub(super) fn entries(&self) -> Result<Vec<Entry>> {
+        if let Some(past) = self.session.past.get() {
+            return past.entries(&self.session, self.inode);
+        }
         self.require(User::READ, &self.attr()?)?;
         let (at, mut entries, mut after) = (&self.session, Vec::new(), Some(0));
         while let Some(cookie) = after {
-            let page = at.wait(at.dfs.readdir(self.inode, cookie, u32::MAX, true))?;
+            let page = self.wait(at.dfs.readdir(self.inode, cookie, u32::MAX, true))?;
             after = page
                 .entries
                 .last()
@@ -138,17 +172,17 @@ impl Remote {
                 loop {
                     match at.dfs.open_to_read(attr.inode).await {
                         // A pause has ended the session during this open, which changes nothing.
-                        Err(crate::error::Error::SessionLost) => {}
+                        Err(Error::SessionLost) => {}
                         opened => return opened,
                     }
                 }
             })
         };
-        let opened = match unless(ErrorKind::NotFound, open(self.lookup(name)?))? {
+        let opened = match unless(ErrorKind::StaleNetworkFileHandle, open(self.lookup(name)?))? {
             Some(opened) => opened,
             // Another client has just replaced the file.
             None => {
-                let (attr, _pin) = at.wait(at.dfs.lookup_pinned(self.inode, name))?;
+                let (attr, _pin) = self.wait(at.dfs.lookup_pinned(self.inode, name))?;
                 open(attr)?
             }
         };
@@ -159,10 +193,20 @@ impl Remote {
 
     /// Names an unnamed file, in place of any other.
     pub(super) fn link_over(&self, file: &Remote, name: &Name) -> Result<()> {
-        if unless(ErrorKind::AlreadyExists, self.link(file, name))?.is_some() {
+        let is_free = unless(ErrorKind::NotFound, self.lookup(name))?.is_none();
+        if is_free && unless(ErrorKind::AlreadyExists, self.link(file, name))?.is_some() {
             return Ok(());
         }
-        let temporary = draft_name();
+        self.check_change(name)?;
+        let (at, temporary, mode) = (&self.session, draft_name(), RenameMode::Unnamed(file.inode));
+        let replaced = self.wait(
+            at.dfs
+                .rename(self.inode, &temporary, self.inode, name, mode),
+        );
+        if unless(ErrorKind::InvalidInput, replaced)?.is_some() {
+            return Ok(());
+        }
+        // A master of 0.6.0 needs two steps.
         self.link(file, &temporary)?;
         let renamed = self.rename(&temporary, name);
         renamed.inspect_err(|_| drop(self.remove(&temporary, FileKind::File)))
@@ -173,8 +217,8 @@ impl Remote {
         let at = &self.session;
         let remover = (!name.is_draft()).then(|| remover.clone());
         match kind {
-            FileKind::Directory => at.wait(at.dfs.rmdir_by(self.inode, name, remover)),
-            _ => at.wait(at.dfs.unlink_by(self.inode, name, remover)),
+            FileKind::Directory => self.wait(at.dfs.rmdir_by(self.inode, name, remover)),
+            _ => self.wait(at.dfs.unlink_by(self.inode, name, remover)),
         }
         .map(drop)
     }
@@ -197,7 +241,17 @@ impl Remote {
     }
 }
 
-fn permitted(may: bool) -> Result<()> {
+/// Repeats a call while other programs replace its file, and fails if they never pause.
+pub(super) fn again_if_stale<T>(mut call: impl FnMut() -> Result<T>) -> Result<T> {
+    for _ in 1..ATTEMPTS_MAX {
+        if let Some(result) = unless(ErrorKind::StaleNetworkFileHandle, call())? {
+            return Ok(result);
+        }
+    }
+    call()
+}
+
+pub(super) fn permitted(may: bool) -> Result<()> {
     may.then_some(()).ok_or(Errno::EPERM.into())
 }
 
@@ -207,6 +261,7 @@ impl Inode for Remote {
     }
 
     fn update(&self, update: &Update) -> Result<Stat> {
+        self.session.check_present()?;
         let (at, attr) = (&self.session, self.attr()?);
         let set = SetAttr {
             size: update.size,
@@ -222,14 +277,14 @@ impl Inode for Remote {
         }
         let keeps_owner = set.uid.is_none() && set.gid.is_none_or(|gid| at.user.is_in(gid));
         permitted(at.user.uid == 0 || self.is_owner(&attr) && keeps_owner)?;
-        Ok(self.stat_of(&at.wait(at.dfs.setattr(self.inode, set))?))
+        Ok(self.stat_of(&self.wait(at.dfs.setattr(self.inode, set))?))
     }
 
     fn xattr_names(&self) -> Result<Vec<Bytes>> {
         let at = &self.session;
         let mut names = match self.attr()?.xattrs {
             0 => Vec::new(),
-            _ => at.wait(at.dfs.listxattr(self.inode))?,
+            _ => self.wait(at.dfs.listxattr(self.inode))?,
         };
         names.retain(|name| at.user.uid == 0 || !name.starts_with(b"trusted."));
         Ok(names)
@@ -242,19 +297,20 @@ impl Inode for Remote {
             None if name.starts_with(b"user.") => self.require(User::READ, &attr)?,
             _ => {}
         }
-        at.wait(async {
+        self.wait(async {
             match at
                 .dfs
                 .getxattr(self.inode, Bytes::copy_from_slice(name))
                 .await
             {
-                Err(crate::error::Error::Refused(FsError::NoAttribute)) => Ok(None),
+                Err(Error::Refused(FsError::NoAttribute)) => Ok(None),
                 value => value.map(Some),
             }
         })
     }
 
     fn set_xattr(&self, name: &[u8], value: Option<&Bytes>) -> Result<()> {
+        self.session.check_present()?;
         let (at, attr, acl) = (&self.session, self.attr()?, AclKind::of(name));
         let is_for_owners = acl.is_some() || name.starts_with(b"user.");
         permitted(at.user.uid == 0 || self.is_owner(&attr) && is_for_owners)?;
@@ -286,9 +342,9 @@ impl Directory for Remote {
 
     fn check_writable(&self, name: &Name) -> Result<()> {
         let attr = self.lookup(name)?;
-        self.require(User::WRITE, &attr)?;
-        self.session
-            .wait(self.session.dfs.check_writable(attr.inode))
+        let file = self.other(attr.inode, None);
+        file.require(User::WRITE, &attr)?;
+        file.wait(self.session.dfs.check_writable(attr.inode))
     }
 
     fn enter(&self, name: &Name) -> Result<Arc<dyn Directory>> {
@@ -309,22 +365,26 @@ impl Directory for Remote {
     }
 
     fn read_link(&self, name: &Name) -> Result<Bytes> {
-        self.session
-            .wait(self.session.dfs.readlink(self.lookup(name)?.inode))
+        let at = &self.session;
+        if let Some(past) = at.past.get() {
+            let link = past.open(at, self.inode, name)?;
+            return at.wait(link.read(0, u32::MAX));
+        }
+        again_if_stale(|| at.wait(at.dfs.readlink(self.lookup(name)?.inode)))
     }
 
     fn make(&self, name: &Name, what: &Make, mode: u16) -> Result<()> {
         self.check_change(name)?;
         let at = &self.session;
         permitted(at.user.uid == 0 || !matches!(what, Make::CharDevice(_) | Make::BlockDevice(_)))?;
-        at.wait(at.dfs.make(self.inode, name, what.clone(), mode, at.caller))
+        self.wait(at.dfs.make(self.inode, name, what.clone(), mode, at.caller))
             .map(drop)
     }
 
     fn link(&self, inode: &dyn Inode, name: &Name) -> Result<()> {
         self.check_change(name)?;
         let (at, file) = (&self.session, (inode as &dyn Any).downcast_ref::<Remote>());
-        at.wait(
+        self.wait(
             at.dfs
                 .link(file.ok_or(Errno::EXDEV)?.inode, self.inode, name),
         )
@@ -340,8 +400,8 @@ impl Directory for Remote {
         // An unnamed file costs three round trips, while write-behind covers a named one.
         let (at, parent, name) = (&self.session, self, is_brief.then(draft_name));
         let (_, file) = match &name {
-            Some(name) => at.wait(at.dfs.create(self.inode, name, mode, at.caller))?,
-            None => at.wait(at.dfs.create_unnamed(self.inode, mode, at.caller))?,
+            Some(name) => self.wait(at.dfs.create(self.inode, name, mode, at.caller))?,
+            None => self.wait(at.dfs.create_unnamed(self.inode, mode, at.caller))?,
         };
         let inode = self.other(file.inode(), Some(&file));
         Ok(Box::new(Output {
@@ -355,7 +415,7 @@ impl Directory for Remote {
     fn rename(&self, from: &Name, to: &Name) -> Result<()> {
         self.check_change(to)?;
         let at = &self.session;
-        at.wait(
+        self.wait(
             at.dfs
                 .rename(self.inode, from, self.inode, to, RenameMode::Replace),
         )

@@ -3,6 +3,7 @@
 use super::{
     cluster::Remote,
     session::{Session, Threads, new_remover},
+    snapshot::Past,
 };
 use crate::{fs::Dfs, settings::Settings};
 use dfs_host::{
@@ -46,6 +47,9 @@ pub struct Options {
     pub identity: Option<PathBuf>,
     /// How long a call waits for a cluster that does not answer.
     pub timeout: Duration,
+    /// Shows the whole file system as of a snapshot, and refuses changes. This is the snapshot's name or a time, as
+    /// `dfs mount --at` takes them, or the result of [`FileSystem::snapshot`](super::FileSystem::snapshot).
+    pub at: Option<String>,
     /// The size of the read cache. A smaller one than the default evicts the read-ahead of a large file.
     pub cache_bytes: u64,
     /// Lets a binding wait until no thread holds a lock of the library, before it forks. Each thread calls
@@ -60,6 +64,7 @@ impl Default for Options {
             master: None,
             identity: None,
             timeout: Settings::default().operation_timeout,
+            at: None,
             cache_bytes: 128 << 20,
             on_wake: |_| {},
         }
@@ -85,9 +90,8 @@ impl Connection {
                 .map_err(|why| Error::new(ErrorKind::PermissionDenied, why))?,
             None => clusters::client_keyring(masters.first()),
         };
-        if let [Address::Unix(socket)] = &masters[..]
-            && access(socket, AccessFlags::W_OK) == Err(Errno::EACCES)
-        {
+        let is_closed = |master: &Address| matches!(master, Address::Unix(socket) if access(socket, AccessFlags::W_OK) == Err(Errno::EACCES));
+        if masters.iter().all(is_closed) {
             let why = "this user has no identity; `dfs invite client` on a master's machine prints a token for \
                        `dfs join TOKEN --identity ~/.config/dfs`";
             return Err(Error::new(ErrorKind::PermissionDenied, why));
@@ -111,12 +115,18 @@ impl Connection {
             Arc::new(SystemClock),
             keyring,
         ))?;
-        Ok(Connection {
+        let connection = Connection {
             root: Remote::root(Session::new(dfs, threads)),
             program,
             removal: Mutex::default(),
             has_ended: AtomicBool::new(false),
-        })
+        };
+        if let Some(text) = &options.at {
+            let session = &connection.root.session;
+            let past = Past::new(session, text)?;
+            session.past.get_or_init(|| past);
+        }
+        Ok(connection)
     }
 
     /// The command to which a removal belongs now.

@@ -1,13 +1,16 @@
 //! [`File`], an open file, and the ways to open it.
 
 use super::{
-    cluster::Remote,
+    cluster::{Remote, again_if_stale},
     connection::Connection,
     metadata::Metadata,
-    rights::{Rights, acl_of, give, set_rights},
-    tree::{Directory, Inode, Update, check_regular, unless},
+    publish::{copy_content, publish},
+    tree::{Directory, check_regular, unless},
 };
-use crate::fs::{handle::OpenFile, open::OpenHow};
+use crate::{
+    file::PastFile,
+    fs::{handle::OpenFile, open::OpenHow},
+};
 use bytes::Bytes;
 use dfs_proto::{attr::Attr, id::InodeId, name::Name, service::User};
 use nix::errno::Errno;
@@ -24,7 +27,7 @@ use std::{
 const PART_BYTES: usize = 1 << 20;
 
 /// The permissions of a new file, before the umask.
-const NEW_MODE: u16 = 0o666;
+pub(super) const NEW_MODE: u16 = 0o666;
 
 /// A way to open a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,10 +43,19 @@ pub enum Mode {
     /// Each write waits for the cluster, so put small ones through a `BufWriter`.
     Append,
     /// Writes a draft, which gets its name at [`File::close`]. It then replaces any file with that name, and
-    /// takes its permissions. A draft that is dropped leaves no trace.
+    /// takes its permissions and extended attributes. A file with several names gets the draft's content instead.
+    /// A draft that is dropped leaves no trace.
     Replace,
     /// Like [`Mode::Replace`], but fails if the name exists at the open or at the close.
     New,
+    /// Like [`Mode::Append`], and reads too.
+    AppendAndRead,
+}
+
+/// A file of the present, or of a snapshot.
+enum Handle {
+    Present(Arc<OpenFile>),
+    Past(Box<PastFile>),
 }
 
 /// An open file. It stays the same file if its path changes.
@@ -51,7 +63,7 @@ pub enum Mode {
 /// Writes are buffered, and other clients see them at once. Only [`File::close`] and [`File::sync_all`] make
 /// them durable, and report all failures.
 pub struct File {
-    handle: Arc<OpenFile>,
+    handle: Handle,
     mode: Mode,
     position: u64,
     /// The directory and the name of a file that is open for writing.
@@ -64,7 +76,7 @@ pub struct File {
 
 impl fmt::Debug for File {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "File({}, {:?})", self.handle.inode(), self.mode)
+        write!(f, "File({}, {:?})", self.ino(), self.mode)
     }
 }
 
@@ -82,23 +94,28 @@ impl File {
             Some(attr) => check_regular(attr.kind)?,
             None => {}
         }
+        if let (Some(past), Mode::Read) = (at.past.get(), mode) {
+            let file = past.open(at, parent.inode, &name)?;
+            return Ok(File::of(connection, Handle::Past(file.into()), mode));
+        }
         let handle = match mode {
             Mode::Read => parent.open_to_read(&name)?.file,
             Mode::Replace | Mode::New => {
                 parent.check_change(&name)?;
                 unless(ErrorKind::NotFound, parent.check_writable(&name))?;
-                at.wait(
-                    at.dfs
-                        .create_unnamed(parent.inode, NEW_MODE, at.present_caller()),
-                )?
-                .1
+                parent
+                    .wait(
+                        at.dfs
+                            .create_unnamed(parent.inode, NEW_MODE, at.present_caller()),
+                    )?
+                    .1
             }
-            _ => open_in_place(&parent, &name, mode)?,
+            _ => again_if_stale(|| open_in_place(&parent, &name, mode))?,
         };
         let place = (mode != Mode::Read).then_some((parent, name));
         Ok(File {
             place,
-            ..File::of(connection, handle, mode)
+            ..File::of(connection, Handle::Present(handle), mode)
         })
     }
 
@@ -106,10 +123,14 @@ impl File {
         let (root, at) = (&connection.root, &connection.root.session);
         let opened = at.wait(at.dfs.open_to_read(inode))?;
         root.require(User::READ, &opened.attr)?;
-        Ok(File::of(connection, opened.file, Mode::Read))
+        Ok(File::of(
+            connection,
+            Handle::Present(opened.file),
+            Mode::Read,
+        ))
     }
 
-    fn of(connection: &Arc<Connection>, handle: Arc<OpenFile>, mode: Mode) -> File {
+    fn of(connection: &Arc<Connection>, handle: Handle, mode: Mode) -> File {
         File {
             handle,
             mode,
@@ -120,39 +141,55 @@ impl File {
         }
     }
 
-    /// The present attributes.
+    fn present(&self) -> Result<&Arc<OpenFile>> {
+        match &self.handle {
+            Handle::Present(file) => Ok(file),
+            Handle::Past(_) => Err(Errno::EROFS.into()),
+        }
+    }
+
+    /// The present attributes, or those in the file's snapshot.
     pub fn metadata(&self) -> Result<Metadata> {
         let at = &self.connection.root.session;
-        at.wait(at.dfs.getattr(self.handle.inode())).map(Metadata)
+        let ask = || at.wait(at.dfs.getattr(InodeId(self.ino()))).map(Metadata);
+        self.try_metadata().map_or_else(ask, Ok)
     }
 
     /// The attributes, if they are known without a wait.
     pub fn try_metadata(&self) -> Option<Metadata> {
-        self.connection
-            .root
-            .session
-            .dfs
-            .try_getattr(self.handle.inode())
-            .map(Metadata)
+        let dfs = &self.connection.root.session.dfs;
+        match &self.handle {
+            Handle::Present(file) => dfs.try_getattr(file.inode()).map(Metadata),
+            Handle::Past(file) => Some(Metadata(file.attr().clone())),
+        }
     }
 
     /// The number of the inode.
     pub fn ino(&self) -> u64 {
-        self.handle.inode().0
+        match &self.handle {
+            Handle::Present(file) => file.inode().0,
+            Handle::Past(file) => file.attr().inode.0,
+        }
     }
 
     /// Reads up to `len` bytes at `offset`. The result may be shorter, and is empty at the end of the file.
     pub fn read_bytes_at(&self, len: usize, offset: u64) -> Result<Bytes> {
         self.check_readable()?;
         let (at, part) = (&self.connection.root.session, part(len, offset)?);
-        at.wait(self.handle.read(offset, part))
+        match &self.handle {
+            Handle::Present(file) => at.wait(file.read(offset, part)),
+            Handle::Past(file) => at.wait(file.read(offset, part)),
+        }
     }
 
     /// Like [`File::read_bytes_at`], if that needs no wait.
     pub fn try_read_bytes_at(&self, len: usize, offset: u64) -> Option<Bytes> {
         self.check_readable().ok()?;
         let _entered = self.connection.root.session.threads.runtime.enter();
-        self.handle.try_read(offset, part(len, offset).ok()?)?.ok()
+        self.present()
+            .ok()?
+            .try_read(offset, part(len, offset).ok()?)?
+            .ok()
     }
 
     /// The caller of these modes may lack the permission to read.
@@ -165,13 +202,13 @@ impl File {
 
     /// Writes all bytes at `offset`, or with [`Mode::Append`] at the end. Returns the offset after them.
     pub fn write_all_at(&self, bytes: &[u8], offset: u64) -> Result<u64> {
-        let place = self.write_place(offset)?;
+        let (place, file) = (self.write_place(offset)?, self.present()?);
         let at = &self.connection.root.session;
         let written = at.wait(async {
-            let first = self.handle.write(place, bytes, at.user.uid != 0).await?;
+            let first = file.write(place, bytes, at.user.uid != 0).await?;
             // Another appender waits only briefly for this one, whose buffer would then be a conflict.
             match place {
-                None => self.handle.flush().await.map(|()| first),
+                None => file.flush().await.map(|()| first),
                 Some(_) => Ok(first),
             }
         });
@@ -186,7 +223,10 @@ impl File {
             .filter(|place| place.is_some() && (1..=PART_BYTES).contains(&bytes.len()))?;
         let at = &self.connection.root.session;
         let _entered = at.threads.runtime.enter();
-        let written = self.handle.try_write(place, bytes, at.user.uid != 0)?;
+        let written = self
+            .present()
+            .ok()?
+            .try_write(place, bytes, at.user.uid != 0)?;
         Some(
             self.note(written.map_err(Into::into))
                 .map(|first| first + bytes.len() as u64),
@@ -196,13 +236,19 @@ impl File {
     fn write_place(&self, offset: u64) -> Result<Option<u64>> {
         match self.mode {
             Mode::Read => Err(Errno::EBADF.into()),
-            Mode::Append => Ok(None),
+            Mode::Append | Mode::AppendAndRead => Ok(None),
             _ => self.note(part(0, offset)).map(|_| Some(offset)),
         }
     }
 
     fn note<T>(&self, result: Result<T>) -> Result<T> {
         result.inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
+    }
+
+    /// Notes a gap that only a binding knows, such as the rest of an interrupted write.
+    #[doc(hidden)]
+    pub fn note_gap(&self) {
+        self.has_failed.store(true, Ordering::Relaxed);
     }
 
     /// Cuts the file, or extends it with zeros.
@@ -214,12 +260,30 @@ impl File {
             kill_privileges: at.user.uid != 0,
             ..Default::default()
         };
-        self.note(at.wait(self.handle.setattr(set))).map(drop)
+        self.note(at.wait(self.present()?.setattr(set))).map(drop)
+    }
+
+    /// Gives an empty file the content of `source`, while `check` passes. Returns its size.
+    pub(super) fn fill(&self, source: &File, check: impl Fn() -> Result<()>) -> Result<u64> {
+        let at = &self.connection.root.session;
+        self.note(copy_content(at, source.present()?, self.present()?, check))
+    }
+
+    /// Gives a draft the permission bits of `source`.
+    pub(super) fn take_mode_of(&self, source: &File) -> Result<()> {
+        let set = dfs_proto::attr::SetAttr {
+            mode: Some(source.present()?.attr().mode & 0o777),
+            ..Default::default()
+        };
+        let at = &self.connection.root.session;
+        self.note(at.wait(self.present()?.setattr(set))).map(drop)
     }
 
     /// Makes all writes durable.
     pub fn sync_all(&self) -> Result<()> {
-        self.note(self.connection.root.session.wait(self.handle.fsync()))
+        let at = &self.connection.root.session;
+        self.present()
+            .map_or(Ok(()), |file| self.note(at.wait(file.fsync())))
     }
 
     /// Makes the file and its name durable, and closes it. A draft gets its name in between.
@@ -243,13 +307,7 @@ impl File {
                     "an earlier write has failed, so the file was discarded",
                 ));
             }
-            let draft = parent.other(self.handle.inode(), Some(&self.handle));
-            if self.mode == Mode::New {
-                parent.link(&draft, name)?;
-            } else {
-                unless(ErrorKind::NotFound, inherit(&draft, parent, name))?;
-                parent.link_over(&draft, name)?;
-            }
+            publish(self.present()?, (parent, name), self.mode == Mode::New)?;
         }
         at.wait(at.dfs.sync_directory(&directory))
     }
@@ -273,7 +331,8 @@ fn open_in_place(parent: &Remote, name: &Name, mode: Mode) -> Result<Arc<OpenFil
     let open = |attr: Attr| {
         check_regular(attr.kind)?;
         parent.require(
-            User::WRITE | (User::READ * u16::from(mode == Mode::Update)),
+            User::WRITE
+                | (User::READ * u16::from(matches!(mode, Mode::Update | Mode::AppendAndRead))),
             &attr,
         )?;
         at.wait(at.dfs.check_writable(attr.inode))?;
@@ -285,7 +344,7 @@ fn open_in_place(parent: &Remote, name: &Name, mode: Mode) -> Result<Arc<OpenFil
             None if mode == Mode::Update => return Err(Errno::ENOENT.into()),
             None => parent.check_change(name)?,
         }
-        let created = at.wait(
+        let created = parent.wait(
             at.dfs
                 .create(parent.inode, name, NEW_MODE, at.present_caller()),
         );
@@ -293,29 +352,6 @@ fn open_in_place(parent: &Remote, name: &Name, mode: Mode) -> Result<Arc<OpenFil
             return Ok(handle);
         }
     }
-}
-
-/// Gives a draft the owner and the permissions of the file that it replaces, as far as the caller may.
-fn inherit(draft: &Remote, parent: &Remote, name: &Name) -> Result<()> {
-    let attr = parent.lookup(name)?;
-    check_regular(attr.kind)?;
-    parent.require(User::WRITE, &attr)?;
-    let rights = Rights {
-        mode: attr.mode & 0o777,
-        acl: acl_of(&parent.other(attr.inode, None))?,
-    };
-    let new = give(draft, parent.stat_of(&attr))?;
-    let mode = match new.gid == attr.gid {
-        true => set_rights(draft, &rights)?,
-        false => set_rights(draft, &rights.regrouped())?,
-    };
-    let mode = (draft.stat()?.mode != mode).then_some(mode);
-    draft
-        .update(&Update {
-            mode,
-            ..Update::default()
-        })
-        .map(drop)
 }
 
 impl io::Read for File {
@@ -337,7 +373,9 @@ impl io::Write for File {
     }
 
     fn flush(&mut self) -> Result<()> {
-        self.note(self.connection.root.session.wait(self.handle.flush()))
+        let at = &self.connection.root.session;
+        self.present()
+            .map_or(Ok(()), |file| self.note(at.wait(file.flush())))
     }
 }
 

@@ -1,10 +1,11 @@
 //! [`FileSystem`], with the calls of `std::fs`.
 
 use super::{
-    cluster::Remote,
+    cluster::{Remote, again_if_stale},
     connection::{Connection, Options},
     file::{File, Mode},
     metadata::{DirEntry, Metadata},
+    past,
     tree::unless,
 };
 use dfs_proto::{
@@ -20,7 +21,7 @@ use std::{
     fmt,
     io::{Error, ErrorKind, Read, Result, Write},
     os::unix::ffi::OsStrExt,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -30,7 +31,7 @@ use std::{
 /// Calls block, and obey the permissions of the user that has connected. Clones share one session, which ends when
 /// the last clone and the last [`File`] are dropped.
 #[derive(Clone)]
-pub struct FileSystem(Arc<Connection>);
+pub struct FileSystem(pub(super) Arc<Connection>);
 
 impl fmt::Debug for FileSystem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -58,6 +59,16 @@ impl FileSystem {
         self.0.end(deadline)
     }
 
+    /// The snapshot that [`Options::at`] has selected. As that option, the result selects the same one at any later time.
+    pub fn snapshot(&self) -> Option<&str> {
+        self.0.root.session.past.get().map(|past| &*past.name)
+    }
+
+    /// The result of [`FileSystem::snapshot`] for a connection with this [`Options::at`].
+    pub fn find_snapshot(&self, at: &str) -> Result<String> {
+        past::find(&self.0.root.session, at).map(|found| past::exact_name(&found))
+    }
+
     /// Opens a file for reading.
     pub fn open(&self, path: impl AsRef<Path>) -> Result<File> {
         self.open_with(path, Mode::Read)
@@ -70,26 +81,53 @@ impl FileSystem {
 
     /// Opens a file in this mode.
     pub fn open_with(&self, path: impl AsRef<Path>, mode: Mode) -> Result<File> {
-        match self.resolve(path.as_ref(), mode != Mode::New)? {
-            (parent, Some(name)) if !has_slash(path.as_ref()) => {
-                File::open(&self.0, parent, name, mode)
-            }
+        let (parent, name) = self.place_of_file(path.as_ref(), mode)?;
+        File::open(&self.0, parent, name, mode)
+    }
+
+    /// The directory and the name of the file that an open in this mode means.
+    pub(super) fn place_of_file(&self, path: &Path, mode: Mode) -> Result<(Remote, Name)> {
+        match self.resolve(path, mode != Mode::New)? {
+            (parent, Some(name)) if !has_slash(path) => Ok((parent, name)),
             _ => Err(Errno::EISDIR.into()),
         }
     }
 
     /// Opens a file that another process has open, for a binding that continues to read it after a fork.
     #[doc(hidden)]
-    pub fn reopen(&self, ino: u64) -> Result<File> {
-        File::reopen(&self.0, InodeId(ino))
+    pub fn reopen(&self, path: &Path, ino: u64) -> Result<File> {
+        match self.snapshot() {
+            Some(_) => self.open(path),
+            None => File::reopen(&self.0, InodeId(ino)),
+        }
     }
 
-    /// Returns a file's content.
+    /// Returns one version of a file's content: see [`FileSystem::read_with`].
     pub fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>> {
-        let (mut file, mut content) = (self.open(path)?, Vec::new());
-        content.try_reserve(usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX))?;
-        file.read_to_end(&mut content)?;
-        Ok(content)
+        self.read_with(path, |file| {
+            let mut content = Vec::new();
+            content.try_reserve(usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX))?;
+            file.read_to_end(&mut content)?;
+            Ok(content)
+        })
+    }
+
+    /// Opens a file and calls `read`. It starts again if another program has meanwhile emptied the file to rewrite it,
+    /// or if the file has been replaced and can no longer be read.
+    pub fn read_with<T>(
+        &self,
+        path: impl AsRef<Path>,
+        mut read: impl FnMut(&mut File) -> Result<T>,
+    ) -> Result<T> {
+        again_if_stale(|| {
+            let mut file = self.open(&path)?;
+            let (before, result) = (file.metadata()?.rewrites(), read(&mut file)?);
+            let why = "another program keeps rewriting the file";
+            let is_same = file.metadata()?.rewrites() == before;
+            is_same
+                .then_some(result)
+                .ok_or_else(|| Error::new(ErrorKind::StaleNetworkFileHandle, why))
+        })
     }
 
     /// Creates or replaces a file in one step, durably: see [`Mode::Replace`].
@@ -135,11 +173,12 @@ impl FileSystem {
             {
                 parent.check_change(&name)?;
                 let (at, what) = (&parent.session, Make::Directory);
-                at.wait(
-                    at.dfs
-                        .make(parent.inode, &name, what, 0o777, at.present_caller()),
-                )
-                .map(drop)
+                parent
+                    .wait(
+                        at.dfs
+                            .make(parent.inode, &name, what, 0o777, at.present_caller()),
+                    )
+                    .map(drop)
             }
             _ => Err(Errno::EEXIST.into()),
         }
@@ -185,7 +224,7 @@ impl FileSystem {
             }
             _ => {}
         }
-        at.wait(at.dfs.rename(
+        parent.wait(at.dfs.rename(
             parent.inode,
             &name,
             new_parent.inode,
@@ -207,41 +246,36 @@ impl FileSystem {
         parent.remove_by(&name, FileKind::Directory, &self.0.remover())
     }
 
-    /// Removes a directory with its content, or a file. It follows no symbolic link.
-    pub fn remove_dir_all(&self, path: impl AsRef<Path>) -> Result<()> {
-        let (parent, name) = self.entry(path.as_ref())?;
-        let top = self.attr(path.as_ref(), false)?;
-        parent.check_change(&name)?;
-        // A directory returns to the stack with `true`, below its entries.
-        let mut stack = vec![(parent, name, (top.kind, top.inode), false)];
-        while let Some((parent, name, (kind, inode), is_emptied)) = stack.pop() {
-            if kind != FileKind::Directory || is_emptied {
-                unless(
-                    ErrorKind::NotFound,
-                    parent.remove_by(&name, kind, &self.0.remover()),
-                )?;
-                continue;
-            }
-            let directory = parent.other(inode, None);
-            let entries = unless(ErrorKind::NotFound, directory.entries())?.unwrap_or_default();
-            stack.push((parent, name, (kind, inode), true));
-            stack.extend(
-                entries
-                    .into_iter()
-                    .map(|one| (directory.clone(), one.name, (one.kind, one.inode), false)),
-            );
-        }
-        Ok(())
+    /// Returns the path from the root that has no symbolic link, `.` or `..`.
+    pub fn canonicalize(&self, path: impl AsRef<Path>) -> Result<PathBuf> {
+        self.attr(path.as_ref(), true)?;
+        self.canonical(path.as_ref(), true)
     }
 
-    fn resolve(&self, path: &Path, follow: bool) -> Result<(Remote, Option<Name>)> {
+    /// Like [`FileSystem::canonicalize`], but the last name stays, and need not exist.
+    pub(super) fn canonical_entry(&self, path: &Path) -> Result<PathBuf> {
+        self.canonical(path, false)
+    }
+
+    fn canonical(&self, path: &Path, follow: bool) -> Result<PathBuf> {
+        let (above, _, last) = self
+            .0
+            .root
+            .trace(path.as_os_str().as_bytes(), None, follow)?;
+        let names = above.iter().map(|(_, name)| name).chain(&last);
+        let mut path = PathBuf::from("/");
+        path.extend(names.map(|name| OsStr::from_bytes(name.as_bytes())));
+        Ok(path)
+    }
+
+    pub(super) fn resolve(&self, path: &Path, follow: bool) -> Result<(Remote, Option<Name>)> {
         self.0
             .root
             .resolve(path.as_os_str().as_bytes(), None, follow)
     }
 
     /// The directory and the name of an entry that is about to be removed or renamed.
-    fn entry(&self, path: &Path) -> Result<(Remote, Name)> {
+    pub(super) fn entry(&self, path: &Path) -> Result<(Remote, Name)> {
         let mut names = path.as_os_str().as_bytes().split(|byte| *byte == b'/');
         let is_dot = names.rfind(|name| !name.is_empty()) == Some(b".");
         match self.resolve(path, false)? {
@@ -253,7 +287,7 @@ impl FileSystem {
         }
     }
 
-    fn attr(&self, path: &Path, follow: bool) -> Result<Attr> {
+    pub(super) fn attr(&self, path: &Path, follow: bool) -> Result<Attr> {
         let attr = match self.resolve(path, follow)? {
             (parent, Some(name)) => parent.lookup(&name)?,
             (directory, None) => directory.attr()?,

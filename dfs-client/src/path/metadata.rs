@@ -3,6 +3,8 @@
 use dfs_proto::attr::{Attr, FileKind};
 use std::{
     ffi::OsString,
+    fs::Permissions,
+    os::unix::fs::PermissionsExt,
     time::{Duration, SystemTime},
 };
 
@@ -48,6 +50,17 @@ impl Metadata {
     /// The permission bits, such as `0o644`.
     pub fn mode(&self) -> u32 {
         self.0.mode.into()
+    }
+
+    /// The permission bits, for [`FileSystem::set_permissions`](super::FileSystem::set_permissions).
+    pub fn permissions(&self) -> Permissions {
+        Permissions::from_mode(self.mode())
+    }
+
+    /// Changes with each rewrite of the file from its start, but not with an append.
+    #[doc(hidden)]
+    pub fn rewrites(&self) -> u32 {
+        self.0.truncations
     }
 
     /// The owner.

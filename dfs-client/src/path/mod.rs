@@ -3,20 +3,29 @@
 //! The master trusts a client to check permissions. For a mount the kernel does that, and here
 //! `cluster` does. The `dfs` command copies trees with the same code, through [`parts`].
 
+mod bulk;
 #[expect(missing_docs, reason = "only part of the hidden `parts`")]
 mod cluster;
 mod connection;
 mod file;
 mod filesystem;
+mod links;
 mod metadata;
+mod moves;
+mod parallel;
+mod past;
+mod publish;
+mod remove;
 mod resolve;
 #[expect(missing_docs, reason = "only part of the hidden `parts`")]
 mod rights;
 #[expect(missing_docs, reason = "only part of the hidden `parts`")]
 mod session;
+mod snapshot;
 #[expect(missing_docs, reason = "only part of the hidden `parts`")]
 mod tree;
 
+pub use bulk::{Bulk, BulkError, Content};
 pub use connection::Options;
 pub use file::{File, Mode};
 pub use filesystem::FileSystem;
@@ -26,7 +35,9 @@ pub use metadata::{DirEntry, Metadata};
 /// The parts from which the `dfs` command builds its copies. They may change in any release.
 pub mod parts {
     pub use super::{
-        cluster::Remote,
+        cluster::{ATTEMPTS_MAX, Remote},
+        parallel::for_each,
+        remove::remove_tree,
         resolve::LINKS_MAX,
         rights::{Rights, acl_of, for_anyone, give, is_refusal, set_rights},
         session::{Session, Threads, this_user},

@@ -16,6 +16,8 @@ use std::{
 /// Maximum number of symbolic links followed in one path.
 pub const LINKS_MAX: u32 = 40;
 
+type Way = Vec<(Remote, Name)>;
+
 impl Remote {
     /// Finds the directory of a path's last name, from this root. A symbolic link there is followed only
     /// with `follow`. An absolute link must lead below `mounted`, the root's mount point.
@@ -27,6 +29,17 @@ impl Remote {
         mounted: Option<&Path>,
         follow: bool,
     ) -> Result<(Remote, Option<Name>)> {
+        self.trace(path, mounted, follow)
+            .map(|(_, directory, name)| (directory, name))
+    }
+
+    /// Like [`Remote::resolve`], and first returns the directories above the result, each with its entry on the way.
+    pub(super) fn trace(
+        &self,
+        path: &[u8],
+        mounted: Option<&Path>,
+        follow: bool,
+    ) -> Result<(Way, Remote, Option<Name>)> {
         let leads_out = || {
             Error::new(
                 ErrorKind::CrossesDevices,
@@ -37,7 +50,7 @@ impl Remote {
             (reversed(path), Vec::new(), self.clone(), 0);
         while let Some(name) = ahead.pop() {
             if name == b".." {
-                at = above.pop().ok_or_else(leads_out)?;
+                (at, _) = above.pop().ok_or_else(leads_out)?;
                 continue;
             }
             let name =
@@ -45,10 +58,10 @@ impl Remote {
             let found = unless(ErrorKind::NotFound, at.lookup(&name))?;
             match found.map(|found| (found.kind, found.inode)) {
                 Some((FileKind::Symlink, _)) if follow || !ahead.is_empty() => links += 1,
-                _ if ahead.is_empty() => return Ok((at, Some(name))),
+                _ if ahead.is_empty() => return Ok((above, at, Some(name))),
                 Some((FileKind::Directory, inode)) => {
                     let below = at.other(inode, None);
-                    above.push(std::mem::replace(&mut at, below));
+                    above.push((std::mem::replace(&mut at, below), name));
                     continue;
                 }
                 Some(_) => return Err(Errno::ENOTDIR.into()),
@@ -65,7 +78,7 @@ impl Remote {
             }
             ahead.extend(reversed(target.as_os_str().as_bytes()));
         }
-        Ok((at, None))
+        Ok((above, at, None))
     }
 }
 

@@ -1,6 +1,6 @@
 //! A client for threads that block, and the user for which it works.
 
-use super::tree::unique;
+use super::{snapshot::Past, tree::unique};
 use crate::{error::Error, fs::Dfs};
 use dfs_host::{procfs, runtime};
 use dfs_proto::{
@@ -9,6 +9,7 @@ use dfs_proto::{
     service::User,
 };
 use nix::{
+    errno::Errno,
     sys::stat::{Mode, umask},
     unistd::{Gid, getegid, geteuid, getgroups},
 };
@@ -17,7 +18,7 @@ use std::{
     io,
     pin::{Pin, pin},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     thread,
@@ -28,7 +29,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// The threads of a client's background work. They end when this is dropped.
 pub struct Threads {
     pub runtime: Handle,
-    on_wake: fn(bool),
+    pub(super) on_wake: fn(bool),
     _stop: DropGuard,
 }
 
@@ -79,6 +80,8 @@ pub struct Session {
     /// Makes all removals of a [`Directory`](super::tree::Directory) one command of `dfs undo`.
     pub(super) remover: Remover,
     pub(super) threads: Threads,
+    /// The snapshot that the session shows instead of the present. It is set before the first call.
+    pub(super) past: OnceLock<Past>,
     /// The calls that have begun, and those that have ended.
     calls: [AtomicU64; 2],
 }
@@ -100,6 +103,7 @@ impl Session {
             dfs,
             user,
             threads,
+            past: OnceLock::new(),
             calls: Default::default(),
         })
     }
@@ -110,6 +114,11 @@ impl Session {
         let result = self.threads.wait(call);
         self.calls[1].fetch_add(1, Ordering::Relaxed);
         result
+    }
+
+    /// Fails for a session that shows a snapshot. Its inodes have the numbers of present ones.
+    pub(super) fn check_present(&self) -> io::Result<()> {
+        self.past.get().map_or(Ok(()), |_| Err(Errno::EROFS.into()))
     }
 
     /// The owner of a new file, with the umask that the process has now.

@@ -169,7 +169,7 @@ fn next_request(
             + entry.segments.len() * SEGMENT_BYTES;
         bytes <= MESSAGE_BYTES_MAX / 8 * 5
     });
-    let rest = entries.split_off(fitting.count());
+    let rest = entries.split_off(Entry::count_whole(fitting));
     entries.iter_mut().for_each(|entry| entry.needs_sync = true);
     let mut request = Unsent {
         entries,

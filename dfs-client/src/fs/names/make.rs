@@ -185,7 +185,7 @@ impl Dfs {
         let Changed::Made { attr, .. } = &reply.answer else {
             return;
         };
-        let is_on = self.core.write_behind.load(Ordering::Relaxed);
+        let is_on = draft::is_on(&self.core);
         // The master opens it for every session that has ever leased ids.
         if attr.kind != FileKind::Directory || !is_on && session.window.lock().ids == Some(0..0) {
             return;

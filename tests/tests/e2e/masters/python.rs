@@ -69,6 +69,31 @@ mod as_root {
     }
 
     #[test]
+    fn a_program_that_ends_well_has_its_files() {
+        pytest(&format!("-m 'not alone' {TESTS}/test_drafts.py"));
+    }
+
+    #[test]
+    fn the_library_reads_what_a_mount_reads() {
+        pytest(&format!("{TESTS}/test_names.py"));
+    }
+
+    #[test]
+    fn random_calls_end_as_in_a_local_folder() {
+        pytest(&format!("{TESTS}/test_random.py"));
+    }
+
+    #[test]
+    fn bulk_calls_keep_the_promises_of_single_ones() {
+        pytest(&format!("-m 'not alone' {TESTS}/test_bulk.py"));
+    }
+
+    #[test]
+    fn the_library_reads_a_snapshot() {
+        pytest(&format!("{TESTS}/test_past.py"));
+    }
+
+    #[test]
     fn a_thousand_forks_read_the_right_bytes_through_two_failures() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         three_lines([&a, &b, &c]);
@@ -96,7 +121,14 @@ mod alone_as_root {
     use super::*;
 
     #[test]
+    fn bulk_calls_share_requests_and_can_be_interrupted() {
+        pytest(&format!("-x -m alone {TESTS}/test_bulk.py"));
+    }
+
+    #[test]
     fn kills_and_outages_cause_only_short_waits() {
-        pytest(&format!("-x -m alone {TESTS}/test_processes.py"));
+        pytest(&format!(
+            "-x -m alone {TESTS}/test_processes.py {TESTS}/test_drafts.py"
+        ));
     }
 }

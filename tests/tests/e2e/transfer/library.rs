@@ -4,13 +4,13 @@
 #[expect(dead_code, reason = "the test replaces the example's `main`")]
 mod by_path;
 
-use dfs_client::{FileSystem, Mode, Options};
+use dfs_client::{Content, FileSystem, Mode, Options};
 use dfs_tests::cluster::Cluster;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::{
-    fs,
+    fs::{self, Permissions},
     io::{ErrorKind, Read, Result, Seek, SeekFrom, Write},
-    os::unix::fs::symlink,
+    os::unix::fs::{PermissionsExt, symlink},
     path::Path,
 };
 
@@ -42,7 +42,11 @@ macro_rules! call {
             8 => $($fs)+read_dir($path).map(|entries| entries.into_iter().count().to_string()),
             9 => $($fs)+rename($path, $other).map(done),
             10 => $($fs)+remove_file($path).map(done),
-            _ => $($fs)+remove_dir($path).map(done),
+            11 => $($fs)+remove_dir($path).map(done),
+            12 => $($fs)+hard_link($path, $other).map(done),
+            13 => $($fs)+read_link($path).map(|target| target.display().to_string()),
+            14 => $($fs)+set_permissions($path, Permissions::from_mode(0o750)).map(done),
+            _ => $($fs)+metadata($path).map(|found| (found.permissions().mode() & 0o777 == 0o750).to_string()),
         };
         result.map_err(|error| error.kind())
     }};
@@ -62,20 +66,20 @@ fn random_calls_end_as_those_of_std() {
                 .and_then(|()| symlink("a", folder.join("link")))
                 .expect("is made");
         }
-        for _ in 0..60 {
+        for _ in 0..80 {
             let mut path = || {
                 let names =
                     (0..rng.random_range(1..3)).map(|_| ["a", "b", "link"][rng.random_range(0..3)]);
                 Vec::from_iter(names).join("/")
             };
-            let (path, other, call) = (path(), path(), rng.random_range(0..12));
+            let (path, other, call) = (path(), path(), rng.random_range(0..16));
             let (here, there) = (&own.join(&path), &top.join(&path));
             let append = || fs::File::options().append(true).create(true).open(here);
             let expected =
                 call!(call, here, own.join(&other), fs::File::create(here), append(), fs::);
             let found = call!(call, there, top.join(&other), dfs.create(there), dfs.open_with(there, Mode::Append), dfs.);
-            // With two faults, POSIX lets a rename or a chain of mkdirs report either.
-            let is_either = [1, 9].contains(&call) && expected.is_err() && found.is_err();
+            // With two faults, POSIX lets a rename, a link or a chain of mkdirs report either.
+            let is_either = [1, 9, 12].contains(&call) && expected.is_err() && found.is_err();
             assert!(
                 is_either || found == expected,
                 "call {call} of {path}, {other}: {found:?}, not {expected:?}"
@@ -105,6 +109,64 @@ fn a_dropped_draft_vanishes_and_a_dropped_file_stays() {
         [read("draft"), read("file")],
         [Err(ErrorKind::NotFound), Ok(b"whole".to_vec())]
     );
+    cluster.end();
+}
+
+#[test]
+fn a_replacement_is_one_step_that_shows_no_other_name() {
+    let cluster = Cluster::start();
+    let (writer, reader) = (connect(&cluster), connect(&cluster));
+    writer.write("a", "0").expect("writes");
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| (1..60).try_for_each(|n| writer.write("a", n.to_string())));
+        while !writing.is_finished() {
+            let names = reader
+                .read_dir("/")
+                .expect("lists")
+                .into_iter()
+                .map(|entry| entry.name);
+            assert_eq!(Vec::from_iter(names), ["a"]);
+            assert!(!reader.read("a").expect("is never absent").is_empty());
+        }
+        writing.join().expect("ends").expect("writes");
+    });
+    writer.symlink("/a", "link").expect("links");
+    assert_eq!(fs::read(cluster.path().join("link")).expect("reads"), b"59");
+    drop((writer, reader));
+    cluster.end();
+}
+
+#[test]
+fn copies_have_the_bytes_and_a_new_one_has_the_mode() {
+    let cluster = Cluster::start();
+    let (dfs, bytes) = (
+        connect(&cluster),
+        Vec::from_iter((0..3_000_000_u32).map(|n| n.to_le_bytes()[1])),
+    );
+    let copy_of = |path: &str| Content::CopyOf(path.into());
+    let entries = [
+        ("d/a".into(), Content::Bytes(bytes.clone().into())),
+        ("d/e".into(), Content::Directory),
+        ("b".into(), copy_of("d/a")),
+    ];
+    dfs.bulk().write(&entries, Mode::New, true).expect("writes");
+    dfs.set_permissions("d/a", Permissions::from_mode(0o600))
+        .expect("sets");
+    let old = dfs.metadata("b").expect("exists").mode();
+    for (name, mode) in [("b", old), ("c", 0o600)] {
+        assert_eq!(dfs.copy("d/a", name).expect("copies"), 3_000_000);
+        assert_eq!(dfs.metadata(name).expect("exists").mode(), mode);
+        assert!(fs::read(cluster.path().join(name)).expect("reads") == bytes);
+    }
+    let failure = dfs
+        .bulk()
+        .write(&[("e".into(), copy_of("missing"))], Mode::New, false)
+        .expect_err("fails");
+    assert_eq!(
+        (&*failure.path, failure.error.kind()),
+        (Path::new("missing"), ErrorKind::NotFound)
+    );
+    drop(dfs);
     cluster.end();
 }
 

@@ -1,0 +1,115 @@
+"""The rule that decides about a draft, at each end of a file or a program, and the buffer of appends."""
+
+import gzip
+import os
+import signal
+from typing import Any
+
+import fsspec
+import pytest
+
+import dfs
+
+HEAD = "import asyncio, fsspec, gzip, json, logging, multiprocessing, threading, zipfile\n"
+DAEMON = "threading.Thread(target=lambda: threading.Event().wait(), daemon=True).start()\n"
+IN_CHILD = """
+def work():
+    global file
+    file = fs.open(path, 'w'); file.write('new'); {}
+child = multiprocessing.get_context('fork').Process(target=work); child.start(); child.join(); sys.exit(child.exitcode)"""
+
+STORED = {
+    "dropped": "json.dump('new', fs.open(path, 'w')); assert fs.cat(path) != b'old'",
+    "below_a_wrapper": "with gzip.open(fs.open(path, 'wb'), 'wt') as file: file.write('new')",
+    "zip": "archive = fsspec.filesystem('zip', fo='dfs://' + path, mode='w'); archive.pipe('a', b'new'); archive.close()",
+    "log": "logging.basicConfig(stream=fs.open(path, 'w')); logging.error('new')",
+    "exit_0": "with fs.open(path, 'w') as file: file.write('new'); sys.exit(0)",
+    "in_a_handler": "file = fs.open(path, 'wb')\ntry: 1 / 0\nexcept Exception: file.write(b'new'); file.close()",
+    "generator": "def sink():\n with fs.open(path, 'w') as f:\n  while True: f.write((yield))\ns = sink(); next(s); s.send('new')",
+    "in_a_cycle": "import gc; c = [gzip.open(fs.open(path, 'wb'), 'wb')]; c[0].write(b'new'); c.append(c); del c; gc.collect()",
+    "left_open": "def f(): pass\nfile = fs.open(path, 'w', compression='gzip'); file.write('new')",
+    "never_freed": DAEMON + "file = fs.open(path, 'w'); file.write('new')",
+    "never_freed_compressor": DAEMON + "file = fs.open(path, 'w', compression='gzip'); file.write('new')",
+    "left_open_in_a_child": IN_CHILD.format(""),
+}
+DISCARDED = {
+    "uncaught": ("file = fs.open(path, 'w'); file.write('new'); 1 / 0", 1),
+    "uncaught_in_a_library": ("json.dump(['new', object()], fs.open(path, 'w'))", 1),
+    "exit_3": ("file = fs.open(path, 'wb'); file.write(b'new'); sys.exit(3)", 3),
+    "exit_3_in_with": ("with fs.open(path, 'w') as file: file.write('new'); sys.exit(3)", 3),
+    "killed": ("file = fs.open(path, 'wb'); file.write(b'new'); os.kill(os.getpid(), 9)", -9),
+    "by_the_caller": ("file = fs.open(path, 'w'); file.write('new'); file.discard()", 0),
+    "failed_child": (IN_CHILD.format("1 / 0"), 1),
+    "stopped_daemon": (
+        """wrote = threading.Event()
+def work():
+    with fs.open(path, 'wb') as file: file.write(b'new'); wrote.set(); threading.Event().wait()
+threading.Thread(target=work, daemon=True).start(); wrote.wait()""",
+        0,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", STORED)
+def test_a_program_that_ends_well_has_its_file(fs: Any, top: str, python: Any, name: str) -> None:
+    fs.pipe(path := f"{top}/a", b"old")
+    program = python(f"{HEAD}path = {path!r}\n{STORED[name]}")
+    assert (program.communicate(), program.returncode) == (("", ""), 0)
+    content = fs.cat_file(path)
+    assert b"new" in (gzip.decompress(content) if content.startswith(b"\x1f\x8b") else content)
+
+
+@pytest.mark.parametrize("name", DISCARDED)
+def test_an_unfinished_draft_leaves_the_old_file(fs: Any, top: str, python: Any, name: str) -> None:
+    fs.pipe(path := f"{top}/a", b"old")
+    code, status = DISCARDED[name]
+    program = python(f"{HEAD}path = {path!r}\n{code}")
+    said = program.communicate()
+    assert (program.returncode, fs.ls(top, detail=False), fs.cat_file(path)) == (status, [path], b"old"), said
+
+
+@pytest.mark.parametrize("end", ["del file", "pass"])
+def test_a_failed_store_prints_its_cause_and_fails_the_program(top: str, python: Any, end: str) -> None:
+    program = python(f"file = fs.open('{top}/a', 'x'); file.write('second'); fs.pipe('{top}/a', b'first'); {end}")
+    said = program.communicate()[1]
+    assert (f"could not store {top}/a" in said, "exists" in said, program.returncode) == (True, True, 1), said
+
+
+def test_a_transaction_decides_about_a_dropped_draft(fs: Any, top: str) -> None:
+    with fs.transaction:
+        fs.open(f"{top}/a", "w").write("new")
+        assert not fs.exists(f"{top}/a")
+    assert fs.cat_file(f"{top}/a") == b"new"
+
+
+def test_a_compressed_record_is_one_append(fs: Any, top: str, monkeypatch: Any) -> None:
+    sizes, close = [], dfs.File.close
+    monkeypatch.setattr(dfs.File, "close", lambda file: (sizes.append(fs.size(file.path)), close(file)))
+    for name, opener in ("own", fs.open), ("fsspec", fsspec.open):
+        with opener(f"dfs://{top}/{name}", "at", compression="gzip") as file:
+            file.write("record")
+    assert sizes == [0, 0]
+    assert [gzip.decompress(fs.cat_file(path)) for path in fs.find(top)] == [b"record"] * 2
+
+
+@pytest.mark.alone
+def test_an_interrupted_append_is_not_repeated(fs: Any, top: str, python: Any) -> None:
+    code = f"""
+import signal, threading
+with fs.open('{top}/log', 'ab') as file:
+    file.write(b'row')
+    print(); input()
+    threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGINT)).start()
+    try:
+        file.flush()
+    except KeyboardInterrupt:
+        print('interrupted')"""
+    masters, writer = list(map(int, os.environ["MASTER_PIDS"].split())), python(code)
+    writer.stdout.readline()
+    for master in masters:
+        os.kill(master, signal.SIGSTOP)
+    print(file=writer.stdin, flush=True)
+    said = writer.stdout.readline()
+    for master in masters:
+        os.kill(master, signal.SIGCONT)
+    assert (said, writer.communicate(), fs.cat_file(f"{top}/log")) == ("interrupted\n", ("", ""), b"row")
