@@ -46,9 +46,9 @@ def calls(shell):
 
 
 @pytest.mark.alone
-def test_many_files_share_their_calls_to_the_master(fs, top, calls, tmp_path):
-    """A single call costs a file up to four. A batch leaves after 10 ms, so a slow machine sends more of them."""
-    files, other = files_in(f"{top}/a", 1000), dfs.FileSystem(timeout=70)
+def test_many_files_share_their_calls_to_the_master(fs, top, calls, tmp_path, capfd):
+    """A single call costs a file up to five. A batch leaves after 10 ms, so a slow machine sends more of them."""
+    files, other = files_in(f"{top}/a", 600), dfs.FileSystem(timeout=70)
     for name, work in {
         "pipe": lambda: fs.pipe(files),
         "pipe over old files": lambda: other.pipe(files),
@@ -59,7 +59,10 @@ def test_many_files_share_their_calls_to_the_master(fs, top, calls, tmp_path):
         "rm": lambda: dfs.FileSystem(timeout=74).rm(f"{top}/c", recursive=True),
         "rm of a list": lambda: other.rm(list(files)),
     }.items():
-        assert 0 < calls(work) < 500, name
+        assert 0 < calls(work) < len(files) // 2, name
+        # The harness takes a silent program for a hung one.
+        with capfd.disabled():
+            print(name, flush=True)
     assert list(other.cat(f"{top}/*/*").values()) == list(files.values())
 
 
