@@ -54,7 +54,8 @@ class ListingCalls(AbstractFileSystem):  # type: ignore[misc]
         try:
             entries = [(posixpath.join(name, entry), stat) for entry, stat in sorted(self._cluster.read_dir(name))]
         except NotADirectoryError:
-            entries = [(name, self._cluster.stat(name, False))]
+            found = self.info(name)
+            return [found if detail else name]
         return [self._describe(*entry, _UNREACHABLE + _BROKEN) if detail else entry[0] for entry in entries]
 
     def modified(self, path: Path) -> datetime.datetime:

@@ -56,6 +56,13 @@ def test_a_linked_partition_is_read_and_an_unreachable_one_fails(fs: Any, top: s
     assert fs.find(top) == [f"{top}/raw/1/part.parquet"]
 
 
+def test_a_link_that_leads_through_a_file_cannot_be_listed(fs: Any, top: str) -> None:
+    fs.touch(f"{top}/a")
+    fs.symlink("a/b", f"{top}/link")
+    with pytest.raises(NotADirectoryError):
+        fs.ls(f"{top}/link")
+
+
 def test_a_closed_directory_matters_only_if_it_can_match(fs: Any, top: str, shell: Any, python: Any) -> None:
     fs.pipe({f"{top}/sales/a": b"", f"{top}/hr/a": b""})
     fs.chmod(f"{top}/hr", 0o700)
