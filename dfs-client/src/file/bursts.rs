@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_steady_worker_is_in_no_burst() {
+    fn a_steady_program_is_in_no_burst() {
         let mut bursts = Bursts::default();
         for number in 0..100 {
             let (entry, now) = ((InodeId::ROOT, &name(number)), number * PAUSE);

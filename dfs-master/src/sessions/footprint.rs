@@ -94,10 +94,7 @@ pub(crate) fn footprint(change: &Change) -> Footprint<'_> {
             new_parent,
             new_name,
             ..
-        } => Footprint {
-            target: change.renames_unnamed().map_or(Target::None, Target::File),
-            ..remove((*parent, name), Some((*new_parent, new_name)))
-        },
+        } => rename(change, (*parent, name), (*new_parent, new_name)),
         Change::SetAttr { inode, set } => set_attr(*inode, set.size),
         Change::SetXattr { inode, .. } | Change::RemoveXattr { inode, .. } => {
             modify(Target::Inode(*inode))
@@ -165,6 +162,13 @@ fn remove<'a>(entry: Entry<'a>, replaced: Option<Entry<'a>>) -> Footprint<'a> {
         names: [Some(entry), replaced.filter(|other| *other != entry)],
         removes: true,
         ..Footprint::default()
+    }
+}
+
+fn rename<'a>(change: &Change, from: Entry<'a>, to: Entry<'a>) -> Footprint<'a> {
+    Footprint {
+        target: change.renames_unnamed().map_or(Target::None, Target::File),
+        ..remove(from, Some(to))
     }
 }
 

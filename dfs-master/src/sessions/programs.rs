@@ -10,9 +10,6 @@ use dfs_proto::{
 };
 use tokio::sync::broadcast::error::TryRecvError;
 
-/// The reports that a question can miss while it waits. Each answers one question of one holder.
-pub(super) const REPORTS_MAX: usize = 4096;
-
 impl Sessions {
     /// Whether a session other than `asker` executes `file`. A silent session counts as idle.
     pub(crate) async fn is_running(&self, asker: SessionId, file: InodeId) -> bool {

@@ -4,7 +4,6 @@ use super::{
     claim_queues::ClaimQueues,
     leases::{Leases, ReadLease},
     lock_queues::WaitQueues,
-    programs::REPORTS_MAX,
     remotes::Remotes,
     table::SessionTable,
     watchers::Watchers,
@@ -26,6 +25,9 @@ use dfs_proto::{
 use parking_lot::Mutex;
 use std::{collections::HashMap, ops::ControlFlow, sync::Arc, time::Duration};
 use tokio::sync::{Notify, broadcast, watch};
+
+/// The reports of running programs that a question can miss while it waits. Each answers one question of one holder.
+const REPORTS_MAX: usize = 4096;
 
 /// The latest reports of sessions about their flushes.
 #[derive(Debug, Default)]

@@ -36,15 +36,7 @@ impl Bounds<'_> {
                 self.remove(parent, name, false)
             }
             Change::Rename { parent, name, new_parent, new_name, mode } => {
-                let moves = parent != new_parent;
-                if let RenameMode::Whiteout { caller, .. } = mode {
-                    self.make(parent, &Make::CharDevice(0), &mut 0, caller)?;
-                }
-                if let RenameMode::Unnamed(inode) = mode {
-                    self.admit(inode, Need::Write)?;
-                }
-                self.remove(parent, name, moves)?;
-                self.remove(new_parent, new_name, moves)
+                self.rename((parent, name), (new_parent, new_name), mode)
             }
             // The reply checks the file.
             Change::OpenNamed { parent, .. } => self.admit(parent, Need::Search),
@@ -119,6 +111,23 @@ impl Bounds<'_> {
         }
         // Any user may create device 0, the whiteout of overlayfs.
         self.check_privilege(matches!(kind, Make::CharDevice(1..) | Make::BlockDevice(_)))
+    }
+
+    fn rename(
+        self,
+        (parent, name): (&mut InodeId, &Name),
+        (new_parent, new_name): (&mut InodeId, &Name),
+        mode: &mut RenameMode,
+    ) -> Result<(), FsError> {
+        let moves = parent != new_parent;
+        if let RenameMode::Whiteout { caller, .. } = mode {
+            self.make(parent, &Make::CharDevice(0), &mut 0, caller)?;
+        }
+        if let RenameMode::Unnamed(inode) = mode {
+            self.admit(inode, Need::Write)?;
+        }
+        self.remove(parent, name, moves)?;
+        self.remove(new_parent, new_name, moves)
     }
 
     /// Checks the removal or replacement of a name. With `moves`, the entry gets another parent.

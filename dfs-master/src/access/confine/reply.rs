@@ -66,13 +66,7 @@ impl Reply<'_> {
             To::Locate(result) => self.logged(result, |_| {}),
             To::Readlink(result) | To::Getxattr(result) => self.logged(result, |_| {}),
             To::Listxattr(result) => self.logged(result, |_| {}),
-            To::Past(result) => self.logged(result, |answer| match answer {
-                PastAnswer::Snapshots(all) => {
-                    all.iter_mut().for_each(|one| self.attr(&mut one.attr))
-                }
-                PastAnswer::Attr(attr) => self.attr(attr),
-                PastAnswer::Page(..) | PastAnswer::View(_) | PastAnswer::Bytes(_) => {}
-            }),
+            To::Past(result) => self.logged(result, |answer| self.past(answer)),
             To::Hold(result) => self.logged(result, |_| {}),
             To::Volume(result) => self.logged(result, |_| {}),
             To::Pin(result) => self.logged(result, |()| {}),
@@ -121,6 +115,14 @@ impl Reply<'_> {
         match result {
             Ok(batch) => batch.events.iter_mut().for_each(|one| self.event(one)),
             Err(error) => self.bounds.outward_error(error),
+        }
+    }
+
+    fn past(self, answer: &mut PastAnswer) {
+        match answer {
+            PastAnswer::Snapshots(all) => all.iter_mut().for_each(|one| self.attr(&mut one.attr)),
+            PastAnswer::Attr(attr) => self.attr(attr),
+            PastAnswer::Page(..) | PastAnswer::View(_) | PastAnswer::Bytes(_) => {}
         }
     }
 

@@ -104,13 +104,7 @@ impl Bounds<'_> {
                 bad.retain(|replica| self.uses(replica.block));
                 return Ok(None);
             }
-            // A process may call statfs from a removed directory.
-            Call::Statfs { inode } => {
-                if self.admit(inode, Need::Stat).is_err() {
-                    *inode = self.root();
-                }
-                return Ok(Some(*inode));
-            }
+            Call::Statfs { inode } => return Ok(Some(self.admit_statfs(inode))),
             Call::Lookup { parent, .. } => (parent, Need::Search),
             Call::Parent { inode, .. }
             | Call::Getattr { inode, .. }
@@ -129,6 +123,14 @@ impl Bounds<'_> {
         };
         self.admit(inode, need)?;
         Ok(Some(*inode))
+    }
+
+    /// A process may call statfs from a removed directory.
+    fn admit_statfs(self, inode: &mut InodeId) -> InodeId {
+        if self.admit(inode, Need::Stat).is_err() {
+            *inode = self.root();
+        }
+        *inode
     }
 
     /// Only root may use volumes, and only those inside the subtree. A lost one may have been removed.
