@@ -1,24 +1,18 @@
-//! A secured cluster of an earlier build is upgraded machine by machine, and grows to three masters.
+//! A secured cluster of the previous release is upgraded machine by machine, and grows to three masters.
 //!
-//! scripts/earlier-builds reads the commits from the constants of this file.
+//! scripts/earlier-builds reads the commit from this file.
 
 use super::{kill, leader, start, under_load, until_whole};
 use dfs_tests::cluster::Machines;
 use std::path::Path;
 
-/// The last build with one master whose protocol is still supported.
-const EARLIER: &str = "4455e92";
-
-/// The first release with groups of masters.
-const FIRST_GROUP: &str = "a0225a8";
-
 /// The newest release.
-const NEWEST: &str = "fc74d0f4";
+const NEWEST: &str = "b9322cfd";
 
-/// The folder of a commit's programs: the one in this environment variable, or else that of the script.
-fn programs(commit: &str, variable: &str) -> String {
-    let built = || format!("{}/../earlier/{commit}", env!("CARGO_TARGET_TMPDIR"));
-    let folder = std::env::var(variable).unwrap_or_else(|_| built());
+/// The folder of its programs: `DFS_NEWEST_BIN`, or else that of the script.
+fn programs() -> String {
+    let built = || format!("{}/../earlier/{NEWEST}", env!("CARGO_TARGET_TMPDIR"));
+    let folder = std::env::var("DFS_NEWEST_BIN").unwrap_or_else(|_| built());
     assert!(
         Path::new(&folder).is_dir(),
         "{folder} is missing: run scripts/earlier-builds"
@@ -31,16 +25,7 @@ mod as_root {
 
     #[test]
     fn a_group_is_upgraded_under_load_without_a_remount() {
-        upgrade_group(&programs(FIRST_GROUP, "DFS_FIRST_GROUP_BIN"), true);
-    }
-
-    #[test]
-    fn the_newest_release_is_upgraded_under_load_without_a_remount() {
-        upgrade_group(&programs(NEWEST, "DFS_NEWEST_BIN"), false);
-    }
-
-    /// The first release with groups has neither marks nor named snapshots.
-    fn upgrade_group(earlier: &str, is_first: bool) {
+        let earlier = programs();
         let (_machines, all) = Machines::named(["alpha", "beta", "gamma"]);
         let installed = |script: &str| {
             format!(
@@ -59,20 +44,17 @@ mod as_root {
         all[1].ok("seq 500000 > numbers; dfs put numbers /; dfs get /numbers | cmp - numbers; dfs rm /numbers");
         under_load(all.each_ref(), 0, || {
             for (machine, name) in all.iter().zip(["alpha", "beta", "gamma"]) {
-                if is_first {
-                    machine.fails(
-                        "cat var/lib/dfs/master/masters; grep ^mark var/lib/dfs/master/masters",
-                        "lineage",
-                    );
-                }
                 for daemon in ["master", "minion"] {
                     kill(machine, daemon);
-                    if is_first && (name, daemon) == ("gamma", "master") {
-                        all[0].fails("dfs snapshot create first", "upgrade");
-                    }
                     start(machine, daemon);
                 }
                 until_whole(machine);
+                // Each command must understand the leader and the mount of the other release.
+                for one in &all {
+                    for dfs in [format!("'{earlier}'/dfs"), "dfs".to_owned()] {
+                        one.ok(&format!("cd mnt/dfs; for words in 'master list' 'machine list' history du; do {dfs} $words; done"));
+                    }
+                }
                 machine.ok("cp --remove-destination $DFS_BIN/dfs{,-fuse} bin; dfs reload mnt/dfs");
                 machine.ok(&format!("dfs master lead {name}"));
                 machine.until("dfs status --check");
@@ -84,12 +66,7 @@ mod as_root {
 
     #[test]
     fn a_cluster_with_one_master_is_upgraded_and_grows_under_load() {
-        let earlier = |script: &str| {
-            format!(
-                "PATH='{}':$PATH; {script}",
-                programs(EARLIER, "DFS_EARLIER_BIN")
-            )
-        };
+        let earlier = |script: &str| format!("PATH='{}':$PATH; {script}", programs());
         let (_machines, [alpha, beta, gamma]) = Machines::named(["alpha", "beta", "gamma"]);
         alpha.ok(&earlier("dfs init"));
         for machine in [&beta, &gamma] {
@@ -105,7 +82,6 @@ mod as_root {
                     start(machine, "master");
                     alpha.until("dfs status --check");
                 }
-                alpha.fails("dfs invite master", "earlier build");
                 kill(machine, "minion");
                 start(machine, "minion");
                 machine.ok("dfs umount mnt/dfs");

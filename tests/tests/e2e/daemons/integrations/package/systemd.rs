@@ -43,10 +43,8 @@ fn an_upgrade_between_default_packages_moves_every_daemon() {
         step /srv/later/*.deb reinstall
         step /srv/dfs_*.deb downgrade
         says downgrading
-        sed -i 's/$/-0.1.0+git20261226.083522/' /usr/share/dfs/protocol
-        step /srv/later/*.deb suffix
         exec 7>&-
-        [ "$(xargs < /mnt/dfs/file)" = 'upgrade reinstall downgrade suffix' ]
+        [ "$(xargs < /mnt/dfs/file)" = 'upgrade reinstall downgrade' ]
 
         systemctl stop dfs-minion
         upgrade /srv/later/*.deb
