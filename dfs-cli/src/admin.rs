@@ -11,7 +11,7 @@ pub(crate) use dfs_client::tree::this_user;
 
 use crate::{
     args,
-    failure::{Cause, Failure, NO_REPLY},
+    failure::{Cause, Failure, NO_REPLY, Outage},
     keyring::{catch_up, keyring, keyring_for, recertified, renewer},
     mounts::relay::{self, Root, relay},
     place::{self, Masters, Place},
@@ -21,13 +21,10 @@ use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
     id::{InodeId, MinionId},
-    service::Status,
-    service::{AdminClient, Condition, Fleet, GroupStatus, Hindrances, LastCopies, MachineStatus},
+    service::{AdminClient, Hindrances, LastCopies, MachineStatus},
     service::{POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
-    wire::{Address, Client, GROUP_REVISION, Keyring, Revised, within},
-    wire::{MACHINES_REVISION, SIZE_REVISION, UPKEEP_REVISION},
+    wire::{Address, Client, Keyring},
 };
-use futures::future::OptionFuture;
 use nix::{
     errno::Errno,
     unistd::{AccessFlags, access, geteuid},
@@ -58,14 +55,13 @@ macro_rules! ask {
 pub(crate) use ask;
 pub(crate) use patience::ask_patiently;
 
-/// Returns `None` for a call that this identity may not make, or that an earlier build lacks.
+/// Returns `None` for a call that this identity may not make.
 pub(crate) fn if_offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match answer {
         Err(
             Failure::Untrusted(_)
-            | Failure::Declined(_)
             | Failure::Refused {
-                source: FsError::Denied(_) | FsError::Invalid(_),
+                source: FsError::Denied(_),
                 ..
             },
         ) => Ok(None),
@@ -76,8 +72,6 @@ pub(crate) fn if_offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Fai
 /// A connection to a master.
 pub(crate) struct Admin {
     pub(crate) client: AdminClient,
-    /// The protocol revision of the master. A relay states none, and counts as 0 or 1: see [`Admin::try_since`].
-    revision: u8,
     pub(crate) masters: Masters,
     /// Address of the connected master.
     pub(crate) address: Address,
@@ -112,11 +106,15 @@ impl Admin {
             return Err(answers.err().expect("only a failed dial leaves no link"));
         };
         // A link that drops large packets opens, but carries no answer. A nearer master may know that.
-        if let (Err(Failure::Unreachable { why, .. }), [nearest, ..], None) =
+        if let (Err(Failure::Unreachable { why, outage, .. }), [nearest, ..], None) =
             (&mut answers, &admin.masters.addresses[..], &admin.relayed)
             && *nearest != admin.address
         {
-            *why += &leader::alarms(keyring(), nearest).await;
+            let alarms = leader::alarms(keyring(), nearest).await;
+            if !alarms.is_empty() {
+                *why += &alarms;
+                *outage = Outage::Explained;
+            }
         }
         Ok((admin, answers?))
     }
@@ -157,11 +155,11 @@ impl Admin {
         let remedy = |why| format!("{} {why}: use --master and the whole path", point.display());
         match relay::root(point, timeout).await {
             Root::Found(mount, root, _) if root.btime != admin.find_exact(b"/").await?.btime => {
-                (admin.client, admin.revision) = (mount.client, mount.revision);
+                admin.client = mount;
                 admin.relayed = Some(remedy("has the root of another identity"));
             }
             Root::Found(mount, _, true) if !is_administrator() => {
-                (admin.client, admin.revision) = (mount.client, mount.revision);
+                admin.client = mount;
                 admin.relayed = Some(remedy("maps ids or squashes root"));
             }
             // The path could name another file below this identity's root.
@@ -189,13 +187,12 @@ impl Admin {
         // A dial without a key would be logged as refused at the master.
         if let (Some(point), [address, ..]) = (&masters.mount, &masters.addresses[..])
             && lacks_key(address)
-            && let Some(Revised { client, revision }) = relay(point).await
+            && let Some(client) = relay(point).await
         {
             let why = "this request needs an identity: run it with sudo on a master's machine, or name one with --identity. `df .` shows your quota without one";
             let (address, relayed) = (address.clone(), Some(why.to_owned()));
             return Ok(Admin {
                 client,
-                revision,
                 masters,
                 address,
                 first,
@@ -216,10 +213,9 @@ impl Admin {
         };
         let first = first + delay;
         catch_up(&renewer(&address), first.duration_since(Instant::now()) / 2).await;
-        let Revised { client, revision } = Revised::over(link);
+        let client = AdminClient::over(link);
         Ok(Admin {
             client,
-            revision,
             address,
             masters,
             first,
@@ -227,151 +223,13 @@ impl Admin {
         })
     }
 
-    /// The masters, unless the leader's build predates groups. Such a relay closes the link.
-    pub(crate) async fn group(&self) -> Result<Option<GroupStatus>, Failure> {
-        if self.relayed.is_none() && self.revision < GROUP_REVISION {
-            return Ok(None);
-        }
-        let mut group = match ask!(self, "the masters", masters()).await {
-            Err(Failure::Untrusted(_)) if self.relayed.is_some() => return Ok(None),
-            listed => listed?,
-        };
-        if group.masters.len() > 1 {
-            let call = async |link: AdminClient| link.masters_behind(within(PAGE_TIMEOUT)).await;
-            for (member, why) in self
-                .try_since(SIZE_REVISION, call)
-                .await?
-                .unwrap_or_default()
-            {
-                if let Some(one) = group.masters.iter_mut().find(|one| one.member == member) {
-                    one.behind = Some(why);
-                }
-            }
-        }
-        Ok(Some(group))
-    }
-
-    /// Makes a call about the status, if the leader has its `revision` and any relay offers it.
-    pub(crate) async fn try_since<T>(
-        &self,
-        revision: u8,
-        call: impl AsyncFnOnce(AdminClient) -> Result<Result<T, FsError>, RpcError>,
-    ) -> Result<Option<T>, Failure> {
-        if self.relayed.is_none() && self.revision < revision {
-            return Ok(None);
-        }
-        if_offered(self.call("status", call(self.own_link().await)).await)
-    }
-
-    /// Rejects the calls of revision 4 for an earlier master, which would close the link.
-    pub(crate) fn require_machines(&self) -> Result<(), Failure> {
-        let why = "the leading master runs an earlier build; upgrade it first";
-        (self.revision >= MACHINES_REVISION || self.relayed.is_some())
-            .then_some(())
-            .ok_or_else(|| Failure::Declined(why.to_owned()))
-    }
-
-    /// The machines.
-    pub(crate) async fn fleet(&self) -> Result<Fleet, Failure> {
-        self.require_machines()?;
-        let client = self.own_link().await;
-        self.call("the machines", client.fleet(within(PAGE_TIMEOUT)))
-            .await
-    }
-
-    /// A relay of an earlier build closes the link on a later call, so such a call gets its own.
-    pub(crate) async fn own_link(&self) -> AdminClient {
-        let point = self.relayed.as_ref().and(self.masters.mount.as_deref());
-        let own = OptionFuture::from(point.map(relay)).await.flatten();
-        own.map_or_else(|| self.client.clone(), |own| own.client)
-    }
-
-    /// Whether the leader has the calls of revision 8.
-    pub(crate) fn has_upkeep(&self) -> bool {
-        self.revision >= UPKEEP_REVISION
-    }
-
-    /// Whether to try the calls that name users. An earlier relay closes the link on them.
-    pub(crate) fn may_name_users(&self) -> bool {
-        self.relayed.is_some() || self.revision >= dfs_proto::wire::USERS_REVISION
-    }
-
-    /// Whether the leader has the calls of revision 10.
-    pub(crate) fn has_long_jobs(&self) -> bool {
-        self.revision >= SIZE_REVISION
-    }
-
-    /// Rejects the calls of revision 8 for an earlier master, which would close the link.
-    pub(crate) fn require_upkeep(&self) -> Result<(), Failure> {
-        let earlier = || "the leading master runs an earlier build; upgrade it first".to_owned();
-        let why = || Failure::Declined(self.relayed.clone().unwrap_or_else(earlier));
-        self.has_upkeep().then_some(()).ok_or_else(why)
-    }
-
-    /// Whether the leader and any relay have the calls about the past. A relay states no revision.
-    pub(crate) async fn has_past(&self) -> Result<bool, Failure> {
-        if self.relayed.is_none() {
-            return Ok(self.has_upkeep());
-        }
-        let client = self.own_link().await;
-        let asked = self.call("status", client.condition(within(PAGE_TIMEOUT), true));
-        Ok(if_offered(asked.await)?.is_some())
-    }
-
-    /// Whether the leader and any relay have `diff` and `poll_erase`.
-    pub(crate) async fn has_diff(&self) -> Result<bool, Failure> {
-        if self.relayed.is_none() {
-            return Ok(self.has_long_jobs());
-        }
-        let (client, asker) = (
-            self.own_link().await,
-            dfs_proto::service::Asker::privileged(),
-        );
-        let asked = client.diff(within(PAGE_TIMEOUT), asker, Default::default());
-        Ok(if_offered(self.call("status", asked).await)?.is_some())
-    }
-
-    /// Rejects the calls about the past for an earlier master or relay.
-    pub(crate) async fn require_past(&self) -> Result<(), Failure> {
-        let why = "a master or this mount runs an earlier release; upgrade all masters first, then run `dfs reload`";
-        let has_past = self.has_past().await?.then_some(());
-        has_past.ok_or_else(|| Failure::Declined(why.to_owned()))
-    }
-
-    /// The cluster's health. With an earlier master or relay, it has no labels, mounts and drains.
-    pub(crate) async fn condition(&self, is_first: bool) -> Result<Condition, Failure> {
-        let left = match is_first {
-            true => self.first.duration_since(Instant::now()),
-            false => PAGE_TIMEOUT,
-        };
-        if self.has_upkeep() || self.relayed.is_some() {
-            let client = self.own_link().await;
-            match self
-                .call("status", client.condition(within(left), true))
-                .await
-            {
-                Err(Failure::Untrusted(_) | Failure::Refused { .. }) if self.relayed.is_some() => {}
-                answer => return answer,
-            }
-        }
-        Ok(Condition {
-            status: ask!(self, "status", status(), left).await?,
-            fleet: if_offered(self.fleet().await)?.unwrap_or_default(),
-            mounts: Vec::new(),
-            drains: Vec::new(),
-            named: Default::default(),
-            offsite: None,
-            cold: None,
-        })
-    }
-
-    /// The data that only these minions have, if there is any and the master can tell.
+    /// The data that only these minions have, if there is any.
     pub(crate) async fn last_copies(
         &self,
         minions: &[MinionId],
         leave: bool,
     ) -> Result<Option<LastCopies>, Failure> {
-        if minions.is_empty() || !self.has_upkeep() {
+        if minions.is_empty() {
             return Ok(None);
         }
         let last = ask!(
@@ -420,32 +278,6 @@ impl Admin {
                 printable(names.join(", ").as_bytes())
             ))),
         }
-    }
-
-    /// Rejects the calls of revision 1 for an earlier master, which would close the link.
-    pub(crate) fn require_recent(&self, what: &str) -> Result<(), Failure> {
-        let why = "the master runs an earlier build; upgrade and restart it";
-        match self.revision {
-            0 => self.answer(what, Ok(Err(FsError::Invalid(why.to_owned())))),
-            _ => Ok(()),
-        }
-    }
-
-    /// The client for calls that depend on the revision.
-    pub(crate) fn revised(&self) -> Revised<AdminClient> {
-        let (client, revision) = (self.client.clone(), self.revision);
-        Revised { client, revision }
-    }
-
-    /// The state of the cluster.
-    pub(crate) async fn status(&self) -> Result<Status, Failure> {
-        let left = self.first.duration_since(Instant::now());
-        ask!(self, "status", status(), left).await
-    }
-
-    /// The state of the cluster, at any time after the first request.
-    pub(crate) async fn status_again(&self) -> Result<Status, Failure> {
-        ask!(self, "status", status()).await
     }
 
     /// Returns all quotas, sorted by path.
@@ -541,10 +373,9 @@ impl Admin {
         match (&self.relayed, &answer) {
             (None, _) | (_, Err(RpcError::DeadlineExceeded)) => {}
             (Some(_), Ok(Err(FsError::Unavailable(why)))) => {
-                let (why, asked) = (format!("{why}{NO_REPLY}"), self.masters.because.clone());
                 return Err(Failure::Unreachable {
-                    why,
-                    asked,
+                    why: format!("{why}{NO_REPLY}"),
+                    outage: Outage::Silent(self.masters.because.clone()),
                     cause: Cause::Failover,
                 });
             }
@@ -569,7 +400,7 @@ impl Admin {
                     }
                     other => format!("{}: {other}{NO_REPLY}", self.address),
                 },
-                asked: self.masters.because.clone(),
+                outage: Outage::Silent(self.masters.because.clone()),
             }),
         }
     }

@@ -4,24 +4,29 @@ use crate::obstacle::Obstacle;
 use dfs_proto::{error::FsError, id::MinionId};
 use std::{io, path::PathBuf, time::Duration};
 
-/// The first words of the reason of [`Failure::Unreachable`] when masters answer, but none leads.
-pub(crate) const NO_LEADER: &str = "no master leads";
-
-/// Begins a line of that reason which names a fault. Its remedy follows.
-pub(crate) const ALARM: &str = "\nALARM";
-
-/// The last words of that reason when an open link has failed.
+/// The last words of the reason of [`Failure::Unreachable`] when an open link has failed.
 pub(crate) const NO_REPLY: &str = "; the request got no reply";
 
-fn unreachable(why: &str, asked: &str) -> String {
-    match why.starts_with(NO_LEADER) {
-        _ if why.contains(ALARM) => why.to_owned(),
-        true => format!(
+/// What a command knows about masters that do not serve it. That decides its advice.
+#[derive(Debug)]
+pub(crate) enum Outage {
+    /// None has answered. The text says why their addresses were chosen.
+    Silent(String),
+    /// Some answer, but none leads.
+    Leaderless,
+    /// The reason ends with alarms, which have their own remedies.
+    Explained,
+}
+
+fn unreachable(why: &str, outage: &Outage) -> String {
+    match outage {
+        Outage::Explained => why.to_owned(),
+        Outage::Leaderless => format!(
             "{why}\nStart the silent masters with {}, or repair their network.\n\
              If they are lost for good: dfs-master recover --help",
             dfs_host::report::advice::start("master")
         ),
-        false => format!(
+        Outage::Silent(asked) => format!(
             "no master answers: {why}\nasked because {asked}; check that dfs-master runs there \
              (`dfs up` restarts its own), or name another with --master"
         ),
@@ -41,12 +46,11 @@ pub(crate) enum Cause {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// No master answered.
-    #[error("{}", unreachable(why, asked))]
+    #[error("{}", unreachable(why, outage))]
     Unreachable {
         /// The error of each attempt.
         why: String,
-        /// Why this address was chosen.
-        asked: String,
+        outage: Outage,
         /// Whether an open link has failed, or none was found.
         cause: Cause,
     },

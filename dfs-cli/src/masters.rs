@@ -41,14 +41,8 @@ pub(crate) async fn run(args: &args::Masters, out: &mut dyn Write) -> Result<(),
     }
 }
 
-/// Connects to the leader, and lists the masters.
-async fn group_of(master: &args::Master) -> Result<(Admin, GroupStatus), Failure> {
-    let (admin, group) = Admin::inquire(master, Admin::group).await?;
-    Ok((admin, group.ok_or(Obstacle::NoGroups)?))
-}
-
 async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
-    let (_, group) = group_of(&args.master).await?;
+    let (_, group) = Admin::inquire(&args.master, Admin::group).await?;
     match args.json {
         true => print(out, masters_json(&group)),
         false => print(
@@ -60,7 +54,7 @@ async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> 
 
 /// Finds a master by its name, address or id.
 async fn choose(args: &args::MasterNamed) -> Result<(Admin, GroupStatus, MasterStatus), Failure> {
-    let (admin, group) = group_of(&args.master).await?;
+    let (admin, group) = Admin::inquire(&args.master, Admin::group).await?;
     let is_meant = |one: &&MasterStatus| {
         let names = [
             one.machine.clone(),
@@ -93,7 +87,7 @@ async fn lead(mut admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure>
             }
         }
         if let Ok(next) = Admin::reach(admin.masters.clone(), leader::DIAL_TIMEOUT).await
-            && let Ok(Some(group)) = next.group().await
+            && let Ok(group) = next.group().await
             && let Some(leader) = group.leader()
         {
             if leader.member != chosen.member {
@@ -139,7 +133,7 @@ async fn remove(args: &args::MasterNamed, out: &mut dyn Write) -> Result<(), Fai
         out,
         printable(format!("{} is removed", group.name(&chosen)).as_bytes()),
     )?;
-    if let Ok(Some(group)) = admin.group().await {
+    if let Ok(group) = admin.group().await {
         print(out, format!("masters: {}", leader::margin(&group)))?;
     }
     chosen.identity.map_or(Ok(()), |_| {

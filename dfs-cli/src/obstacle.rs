@@ -31,8 +31,6 @@ pub(crate) enum Obstacle {
     },
     #[error("this machine runs the master: paste the line on the machine that should join")]
     OwnToken,
-    #[error("the master runs an earlier build; upgrade and restart it")]
-    NoGroups,
     #[error("{0:?} does not name exactly one of these masters; use its id:\n{1}")]
     UnknownMaster(String, String),
     #[error("{0} has not become the leader; `dfs master list` shows which master leads")]
@@ -99,10 +97,6 @@ pub(crate) enum Obstacle {
     NotACluster(String),
     #[error("the mount would hide its own data: name a folder outside it with --data")]
     DataBelowPoint,
-    #[error(
-        "the cluster runs on TCP ports, which all users can reach; run `dfs down {0}` and start it again"
-    )]
-    OpenPorts(String),
     #[error("the cluster is mounted elsewhere; run `dfs down {0}` first, or name another --data")]
     MountedElsewhere(String),
     #[error(

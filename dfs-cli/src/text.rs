@@ -1,10 +1,8 @@
 //! Formats tables for a terminal.
 
 use crate::failure::{Failure, machine};
-use std::{
-    fmt::{Display, Write},
-    io,
-};
+use console::{Alignment, measure_text_width, pad_str};
+use std::{fmt::Display, io};
 
 pub(crate) use dfs_host::report::{count, printable, shell_word, span, thousands};
 
@@ -70,31 +68,25 @@ impl Table {
     pub(crate) fn render(&self) -> String {
         let headings = self.headings.iter().map(|h| (*h).to_owned()).collect();
         let all: Vec<&Vec<String>> = std::iter::once(&headings).chain(&self.lines).collect();
-        let columns = 0..self.headings.len();
-        let widths: Vec<usize> = columns
-            .map(|i| all.iter().map(|line| width(&line[i])).max().unwrap_or(0))
-            .collect();
-        let mut out = String::new();
-        for line in &all {
-            let mut text = String::new();
-            for (i, (cell, wide)) in line.iter().zip(&widths).enumerate() {
-                let fill = " ".repeat(wide - width(cell));
-                let last = i + 1 == line.len();
-                let numbers = !last
-                    && self
-                        .lines
-                        .iter()
-                        .all(|l| l[i].starts_with(|c: char| c.is_ascii_digit()));
-                let (left, right) = match numbers {
-                    true => (fill.as_str(), ""),
-                    false => ("", fill.as_str()),
-                };
-                write!(text, "{left}{cell}{right}  ").expect("writes to a String succeed");
+        let layout = |column: usize| {
+            let width = all
+                .iter()
+                .map(|line| measure_text_width(&line[column]))
+                .max();
+            let is_number =
+                |line: &Vec<String>| line[column].starts_with(|c: char| c.is_ascii_digit());
+            match column + 1 < self.headings.len() && self.lines.iter().all(is_number) {
+                true => (width.unwrap_or(0), Alignment::Right),
+                false => (width.unwrap_or(0), Alignment::Left),
             }
-            out.push_str(text.trim_end());
-            out.push('\n');
-        }
-        out
+        };
+        let columns = Vec::from_iter((0..self.headings.len()).map(layout));
+        let render = |line: &&Vec<String>| {
+            let cells = line.iter().zip(&columns);
+            let cells = cells.map(|(cell, (width, side))| pad_str(cell, *width, *side, None));
+            format!("{}\n", Vec::from_iter(cells).join("  ").trim_end())
+        };
+        all.iter().map(render).collect()
     }
 }
 
@@ -108,10 +100,6 @@ pub(crate) fn table<const N: usize>(
     table.render().trim_end().to_owned()
 }
 
-fn width(text: &str) -> usize {
-    text.chars().count()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -119,11 +107,11 @@ mod tests {
     #[test]
     fn columns_are_as_wide_as_they_need() {
         let mut table = Table::new(&["NAME", "SIZE", "ON"]);
-        table.line(vec!["a".into(), "5 B".into(), "1, 2".into()]);
+        table.line(vec!["字".into(), "5 B".into(), "1, 2".into()]);
         table.line(vec!["longer".into(), "12 MiB".into(), "3".into()]);
         assert_eq!(
             table.render(),
-            "NAME      SIZE  ON\na          5 B  1, 2\nlonger  12 MiB  3\n"
+            "NAME      SIZE  ON\n字         5 B  1, 2\nlonger  12 MiB  3\n"
         );
     }
 

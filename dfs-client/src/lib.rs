@@ -47,11 +47,3 @@ pub use path::parts as tree;
 pub use path::{Bulk, BulkError, Content, DirEntry, File, FileSystem, Metadata, Mode, Options};
 pub use program::Program;
 pub use settings::Settings;
-
-// A trait cannot have a deprecated alias, so its released name is a hidden re-export.
-#[doc(hidden)]
-pub use cache_holder::CacheHolder as Audience;
-
-/// The released name of [`CacheGrant`].
-#[deprecated(note = "use `CacheGrant`")]
-pub type Vouch<'a> = CacheGrant<'a>;

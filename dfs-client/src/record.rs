@@ -5,10 +5,9 @@
 use bytes::Bytes;
 use dfs_host::journal::{Journal, Recorded, Topic};
 use dfs_proto::{
-    block::Copies,
     id::{FilesystemId, InodeId, SessionId},
     name::Name,
-    session::{LockWish, batch::Deferred, late::Stamp},
+    session::{LockWish, late::Stamp},
     time::Timestamp,
     view::Layout,
 };
@@ -75,19 +74,6 @@ pub(crate) struct Fingerprint {
     pub(crate) attributes: Option<(Timestamp, u32, u16)>,
 }
 
-/// An inode as a change of commit a0225a8 found it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Seen {
-    pub(crate) inode: InodeId,
-    pub(crate) version: u64,
-    pub(crate) truncations: u32,
-    pub(crate) mode: u16,
-    pub(crate) uid: u32,
-    pub(crate) gid: u32,
-    /// The change removed the inode's last name.
-    pub(crate) is_removed: bool,
-}
-
 /// Everything but the session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Record {
@@ -98,20 +84,9 @@ pub(crate) enum Record {
         unless: Option<Fingerprint>,
         refuses_name: bool,
     },
-    /// An unapplied change of commit a0225a8.
-    Deferred {
-        number: u64,
-        subject: Seen,
-        replaced: Option<Seen>,
-        deferred: Deferred,
-        content: Option<(Bytes, Option<Copies>)>,
-        needs_sync: bool,
-    },
-    /// The batch in flight of commit a0225a8.
-    Batch {
-        sequence: u64,
-        last: u64,
-    },
+    /// Records are encoded by position, so these two retired ones leave stubs.
+    RetiredChange,
+    RetiredBatch,
     /// Acknowledged changes are neither at the master nor in the journal (J5).
     Unrecorded,
     /// A folder of conflicts that has changes of this client.

@@ -1,8 +1,9 @@
 //! Operating-system support for every dfs process: clocks, disks, settings, logs and signals.
 //!
 //! The crate sits between dfs-proto and the programs. It also has the other code that several of them share:
-//! the loan of block files between a minion and a mount, the reports about a cluster, and its discovery.
+//! the loan of block files between a minion and a mount, the rules of admin calls, the reports about a cluster, and its discovery.
 
+pub mod admin_calls;
 pub mod board;
 pub mod boot;
 pub mod buffers;

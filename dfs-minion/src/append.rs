@@ -68,7 +68,7 @@ impl Fenced {
 /// Writes appends to the local store and to the downstream minions.
 pub(crate) struct Appender {
     pub(crate) store: Arc<Store>,
-    pub(crate) minions: Pool<dfs_proto::wire::Revised<MinionClient>>,
+    pub(crate) minions: Pool<MinionClient>,
     pub(crate) fenced: Arc<Fenced>,
 }
 
@@ -264,7 +264,7 @@ impl Appender {
         let client = client.map_err(|error| ForwardError::Unreachable(error.to_string()))?;
         let left = until.duration_since(Instant::now());
         message.timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        match client.client.append(within(left), message).await {
+        match client.append(within(left), message).await {
             Ok(Err(gap @ BlockError::Gap { .. })) => {
                 // The predecessor may be stuck at another minion. Its timeout names that one.
                 sleep_until(until.min(Instant::now() + PREDECESSOR_WAIT / 4)).await;

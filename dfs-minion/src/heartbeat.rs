@@ -23,10 +23,7 @@ use dfs_proto::{
     id::{BlockId, DiskId},
     minion::{Heartbeat, HeartbeatAnswer, REPORT_PAGE_MAX, Registered, Registration},
     service::ControlClient,
-    wire::{
-        Address, DISKS_REVISION, DialError, FACTS_REVISION, Masters, Pool, Revised, Target,
-        UPKEEP_REVISION, trim_buffers, within,
-    },
+    wire::{Address, DialError, Masters, Pool, Target, trim_buffers, within},
 };
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
@@ -86,7 +83,7 @@ pub(crate) struct Introduction {
 pub(crate) struct HeartbeatLoop {
     pub(crate) masters: Masters,
     pub(crate) whereabouts: Arc<Whereabouts>,
-    pub(crate) control: Pool<Revised<ControlClient>>,
+    pub(crate) control: Pool<ControlClient>,
     pub(crate) store: Arc<Store>,
     pub(crate) orders: Arc<Orders>,
     pub(crate) fenced: Arc<Fenced>,
@@ -218,10 +215,7 @@ impl HeartbeatLoop {
             .target
             .until_superseded(self.control.control(&peer))
             .await;
-        let Revised {
-            mut client,
-            revision,
-        } = client
+        let mut client = client
             .ok_or(Ended::Superseded)?
             .map_err(|error| match error {
                 DialError::WrongFilesystem { .. } => refused(master, &error),
@@ -258,16 +252,12 @@ impl HeartbeatLoop {
             if self.control.keyring().credentials() != credentials {
                 // The master closes the links of an ended CA. The registration stays valid.
                 credentials = self.control.keyring().credentials();
-                client = self
-                    .control
-                    .control(&peer)
-                    .await
-                    .map_or(client, |link| link.client);
+                client = self.control.control(&peer).await.unwrap_or(client);
             }
-            if revision >= UPKEEP_REVISION && !is_described {
+            if !is_described {
                 is_described = self.describe(master, &client, &registered).await?;
             }
-            self.observe(master, (&client, revision), &registered, &mut observer)
+            self.observe(master, &client, &registered, &mut observer)
                 .await?;
             if self.exchange(master, &client, &registered).await? {
                 // `dfs revoke` waits for the confirmation.
@@ -291,23 +281,19 @@ impl HeartbeatLoop {
         Ok(())
     }
 
-    /// Sends the news about the disks that the master's revision takes.
+    /// Sends the news about the disks.
     async fn observe(
         &self,
         master: &Chosen,
-        (client, revision): (&ControlClient, u8),
+        client: &ControlClient,
         registered: &Registered,
         observer: &mut state::Observer,
     ) -> Result<(), Ended> {
-        if revision >= DISKS_REVISION
-            && let Some(news) = observer.due(&self.store, registered)
-        {
+        if let Some(news) = observer.due(&self.store, registered) {
             let answer = client.observe(within(TIMEOUT), news);
             self.answered(master, master.target.call(answer).await)?;
         }
-        if revision >= FACTS_REVISION
-            && let Some(scrubs) = observer.scrubs(&self.store)
-        {
+        if let Some(scrubs) = observer.scrubs(&self.store) {
             let answer = client.scrubbed(within(TIMEOUT), registered.minion, scrubs);
             self.answered(master, master.target.call(answer).await)?;
         }

@@ -108,7 +108,7 @@ pub enum RenameMode {
     NoReplace,
     /// Swap source and target (RENAME_EXCHANGE).
     Exchange,
-    /// Leave a character device 0:0 under the source's name (RENAME_WHITEOUT). Needs revision 11.
+    /// Leave a character device 0:0 under the source's name (RENAME_WHITEOUT).
     Whiteout {
         /// Whether an existing target is replaced.
         replaces: bool,
@@ -116,7 +116,7 @@ pub enum RenameMode {
         caller: Caller,
     },
     /// Give this file of `MakeUnnamed` the source's name, and replace the target in the same step. The
-    /// source's name thus never appears. Needs revision 20.
+    /// source's name thus never appears. A master that is_previous lacks this mode.
     Unnamed(InodeId),
 }
 
@@ -421,7 +421,7 @@ pub enum Change {
     /// Lease inode ids for deferred changes, in place of the session's earlier ones. From now on,
     /// the session's new directories may come with their write lease. Reply: `Ids`.
     LeaseIds,
-    /// `Unlink` or `Rmdir` with the command that asks for it, from revision 1. Reply: `Removed`.
+    /// `Unlink` or `Rmdir` with the command that asks for it. Reply: `Removed`.
     Remove {
         /// The parent directory.
         parent: InodeId,
@@ -433,15 +433,15 @@ pub enum Change {
         remover: Remover,
     },
     /// Passes the session to another process. Its open blocks, space grants, leased ids and write
-    /// leases end; open inodes and read leases stay. Returns `Done`. Needs revision 4.
+    /// leases end; open inodes and read leases stay. Returns `Done`.
     Reset {
         /// The locks that replace all of the session's.
         locks: Vec<(InodeId, LockWish)>,
     },
-    /// Reports on the session's unsent changes. Returns `Done` or `Held`. Needs revision 5.
+    /// Reports on the session's unsent changes. Returns `Done` or `Held`.
     Outbox(crate::session::OutboxChange),
     /// `Open` for the regular file under a name, which no other change can take meanwhile. The leader
-    /// logs it as `Open`. Needs revision 11.
+    /// logs it as `Open`.
     OpenNamed {
         /// The directory.
         parent: InodeId,
@@ -449,7 +449,7 @@ pub enum Change {
         name: Name,
     },
     /// One part of a `Reset` with too many locks for a message. Only the last part ends more than
-    /// locks. Returns `Done`. Needs revision 12.
+    /// locks. Returns `Done`.
     ResetPart {
         /// The first file of this part.
         from: InodeId,

@@ -271,7 +271,7 @@ pub enum Task {
     Compaction {
         /// The session that owns the new block.
         session: SessionId,
-        /// The ranges to copy, from sealed blocks. A minion before revision 14 fails if it lacks one.
+        /// The ranges to copy, from sealed blocks.
         sources: Vec<BlockRange>,
         /// The rest of the chain in write order, with addresses.
         chain: Vec<(MinionId, Vec<String>)>,
@@ -315,14 +315,6 @@ pub struct Coding {
 }
 
 impl Task {
-    /// Whether only a minion that knows stripes can decode the task.
-    pub fn is_about_stripes(&self) -> bool {
-        matches!(
-            self,
-            Task::Encode(..) | Task::Verify(_) | Task::Rebuild { .. } | Task::Describe
-        )
-    }
-
     /// Returns the task's name, for display.
     pub fn name(&self) -> &'static str {
         match self {

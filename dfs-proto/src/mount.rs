@@ -19,11 +19,9 @@ pub struct MountReport {
     pub requests_total: u64,
     /// The mount's own waits, longest first; truncated if there are many.
     pub waits: Vec<Pending>,
-    /// The earlier processes of this mount. Absent in releases without a supervisor.
-    #[serde(default)]
+    /// The earlier processes of this mount.
     pub lineage: Lineage,
-    /// The disk cache, if there is one. Absent before 0.5.0.
-    #[serde(default)]
+    /// The disk cache, if there is one.
     pub disk_cache: Option<DiskCacheReport>,
 }
 
@@ -107,7 +105,7 @@ pub enum Ending {
     Unmounted,
     /// Its machine stops.
     Shutdown,
-    /// It still runs, but its subdirectory is removed or moved. Since revision 13, and never stored.
+    /// It still runs, but its subdirectory is removed or moved. This is never stored.
     Stale,
 }
 
@@ -163,18 +161,15 @@ pub fn outcome_name(device: &str, pid: u32) -> String {
 
 /// Returns the prefix of the abstract socket names on which a mount relays admin requests; the
 /// process id follows. These links have no handshake, so the name has the protocol version.
+///
+/// A link begins with one byte from the mount. It is 1 if /proc does not show the caller. That caller then
+/// proves its access with a descriptor of the mount's root.
 pub fn relay_names(device: &str, protocol: u32) -> String {
-    format!("dfs/relay/{protocol}/{device}/")
-}
-
-/// Like [`relay_names`], for links that begin with one byte from the mount. It is 1 if /proc does
-/// not show the caller. That caller then proves its access with a descriptor of the mount's root.
-pub fn proving_relay_names(device: &str, protocol: u32) -> String {
     format!("dfs/proving-relay/{protocol}/{device}/")
 }
 
 /// A relay's `find` succeeds for this word if the mount maps ids or squashes the caller. It is no absolute
-/// path, so earlier relays refuse it.
+/// path, so it names no file.
 pub const TRANSLATES_IDS: &str = "translates-ids";
 
 /// Prefix of an encoded source.

@@ -85,12 +85,7 @@ impl Timing {
         Timing { lease, ..self }
     }
 
-    /// The longest time for which a client of release 0.3.0 commits in answer to one recall, or to a new master.
-    pub fn commit(self) -> Duration {
-        self.session * 5 / 6
-    }
-
-    /// How long a new master waits for those commits.
+    /// How long a new master waits for the commits of inherited sessions.
     pub fn commit_awaited(self) -> Duration {
         self.session
     }
@@ -129,10 +124,6 @@ mod tests {
             assert!(2 * timing.poll() < timing.lease * 2 / 3, "{timing:?}");
             // A session has stopped using its leases when it becomes dormant.
             assert!(timing.lease_expiry() < timing.session, "{timing:?}");
-            // A client's data arrives before a new master stops waiting for silent sessions.
-            assert!(timing.commit() < timing.commit_awaited(), "{timing:?}");
-            // An answer may have to wait for the previous recall.
-            assert!(2 * timing.commit() < timing.recall_awaited(), "{timing:?}");
             // A silent owner has stopped using its caches when it loses a volume.
             assert!(timing.lease_expiry() <= timing.takeover(), "{timing:?}");
             // A cached layout expires before its blocks do.
@@ -150,12 +141,11 @@ mod tests {
         let derived = [
             Timing::poll,
             Timing::lease_expiry,
-            Timing::commit,
             Timing::commit_awaited,
             Timing::recall_awaited,
             Timing::garbage_grace,
         ];
         let millis = derived.map(|time| time(timing).as_millis());
-        assert_eq!(millis, [2500, 8500, 25_000, 30_000, 60_000, 10_000]);
+        assert_eq!(millis, [2500, 8500, 30_000, 60_000, 10_000]);
     }
 }

@@ -79,7 +79,7 @@ kind: DaemonSet
 metadata: {name: dfs-fdstore, namespace: "$NAMESPACE"}
 spec:
   selector: {matchLabels: {app: dfs-fdstore}}
-  # This pod holds the mount while dfs-node is replaced. One of 0.2.0 would not wait for the end of that.
+  # This pod holds the mount while dfs-node is replaced. So the two are never replaced together.
   updateStrategy: {type: OnDelete}
   template:
     metadata:

@@ -51,14 +51,7 @@ const RELEASED: &[(&str, &[&str])] = &[
     ),
     // A value in the output of `dfs check --json`.
     ("Thin", &["dfs-cli/src/check/"]),
-    // Deprecated aliases in the client's API.
-    ("Audience", &["dfs-client/src/lib.rs"]),
-    ("Vouch", &["dfs-client/src/lib.rs"]),
-    ("vouch", &["dfs-client/src/fs/cache_grant.rs"]),
 ];
-
-/// The test that compiles against the released API.
-const RELEASED_API: &str = "tests/tests/e2e/released/client.rs";
 
 /// Groups of vague words, each with its remedy. A capitalized word counts only in that form, which
 /// opens a sentence.
@@ -189,7 +182,7 @@ fn replacement(word: &str) -> Option<&'static str> {
 
 fn is_released(name: &str, path: &str) -> bool {
     let allows = |paths: &[&str]| paths.iter().any(|prefix| path.starts_with(prefix));
-    path == RELEASED_API || RELEASED.iter().any(|one| one.0 == name && allows(one.1))
+    RELEASED.iter().any(|one| one.0 == name && allows(one.1))
 }
 
 /// Reports each name with a retired term once, at its first use in the file.

@@ -1,10 +1,10 @@
-//! Asks for the [`Facts`], or assembles them from the released calls of an earlier master or relay.
+//! Asks the leader for [`Facts`].
 
-use super::{Admin, PAGE_TIMEOUT, ask, if_offered};
+use super::{Admin, PAGE_TIMEOUT, ask};
 use crate::failure::Failure;
 use dfs_proto::{
-    service::{AdminClient, Fact, Facts, Wanted},
-    wire::{BACKUP_REVISION, FACTS_REVISION, OCCUPANCY_REVISION, TRASH_REVISION, within},
+    error::FsError,
+    service::{Condition, Fact, Facts, Fleet, GroupStatus, Status, Wanted},
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -13,77 +13,91 @@ use tokio::time::Instant;
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Admin {
-    /// The wanted facts; `None` if the leader or the relay predates them.
-    pub(crate) async fn facts(
+    /// Those of the wanted facts that this identity may see.
+    pub(crate) async fn facts(&self, wanted: Wanted, timeout: Duration) -> Result<Facts, Failure> {
+        ask!(self, "status", facts(wanted), timeout).await
+    }
+
+    /// Extracts a value from some facts. It is absent only if this identity may not see it.
+    pub(crate) async fn fact<T>(
         &self,
-        wanted: Wanted,
+        facts: &[Fact],
+        value: impl FnOnce(Facts) -> Option<T>,
+    ) -> Result<T, Failure> {
+        self.fact_within(facts, PAGE_TIMEOUT, value).await
+    }
+
+    async fn fact_within<T>(
+        &self,
+        facts: &[Fact],
         timeout: Duration,
-    ) -> Result<Option<Facts>, Failure> {
-        let call = async |link: AdminClient| link.facts(within(timeout), wanted).await;
-        self.try_since(FACTS_REVISION, call).await
+        value: impl FnOnce(Facts) -> Option<T>,
+    ) -> Result<T, Failure> {
+        let wanted = Wanted {
+            is_command: Some(()),
+            ..Wanted::only(facts)
+        };
+        let why = "this identity may not do this; run `sudo dfs` on a master's machine, or join with a token of `dfs invite admin`";
+        match (value(self.facts(wanted, timeout).await?), &self.relayed) {
+            (Some(value), _) => Ok(value),
+            (None, Some(why)) => Err(Failure::Untrusted(why.clone())),
+            (None, None) => self.answer("status", Ok(Err(FsError::Denied(why.to_owned())))),
+        }
+    }
+
+    /// The time that `--timeout` leaves for the first reply.
+    fn left(&self) -> Duration {
+        self.first.duration_since(Instant::now())
     }
 
     /// The facts of `dfs status`, after a trial of all disks.
     pub(crate) async fn summary(&self) -> Result<Facts, Failure> {
         // The trial may take longer than `--timeout`, so a cheap call first shows that the leader answers.
-        let left = self.first.duration_since(Instant::now());
+        self.facts(Wanted::default(), self.left()).await?;
         let wanted = Wanted {
             tries_disks: Some(()),
             ..Wanted::summary_and(&[Fact::Sessions])
         };
-        if self.facts(Wanted::default(), left).await?.is_some()
-            && let Some(
-                facts @ Facts {
-                    condition: Some(_), ..
-                },
-            ) = self.facts(wanted, TRIAL_TIMEOUT).await?
-        {
-            return Ok(facts);
-        }
-        self.released_summary().await
+        self.facts(wanted, TRIAL_TIMEOUT).await
     }
 
-    /// This function covers the builds up to version 0.5.0, and gets no new facts.
-    async fn released_summary(&self) -> Result<Facts, Failure> {
-        let mut condition = self.condition(true).await?;
-        let call = async |link: AdminClient| link.occupancy(within(TRIAL_TIMEOUT)).await;
-        let occupancy = self.try_since(OCCUPANCY_REVISION, call).await?;
-        let group = self.group().await?.unwrap_or_default();
-        // Both questions try disks, and may have raised an alarm.
-        if group.keeping_up() < group.voters().1 || occupancy.is_some_and(|all| !all.all_count) {
-            condition = self.condition(false).await?;
-        }
-        let behind = group
-            .masters
-            .iter()
-            .filter_map(|one| Some((one.member, one.behind.clone()?)));
-        let mut facts = Facts {
-            now: occupancy.map(|all| all.at),
-            masters_behind: Some(behind.collect()),
-            masters: Some(group),
-            occupancy,
-            ..Facts::default()
+    /// The cluster's health. The first request of a link must be answered within `--timeout`.
+    pub(crate) async fn condition(&self, is_first: bool) -> Result<Condition, Failure> {
+        let timeout = if is_first { self.left() } else { PAGE_TIMEOUT };
+        (self.fact_within(&[Fact::Condition], timeout, |all| all.condition)).await
+    }
+
+    /// The state of the cluster, as the first request of a link.
+    pub(crate) async fn status(&self) -> Result<Status, Failure> {
+        Ok(self.condition(true).await?.status)
+    }
+
+    /// The state of the cluster with its sessions, at any time after the first request.
+    pub(crate) async fn status_again(&self) -> Result<Status, Failure> {
+        let status = |all: Facts| {
+            let sessions = all.sessions.unwrap_or_default();
+            Some(Status {
+                sessions,
+                ..all.condition?.status
+            })
         };
-        if self.require_recent("status").is_ok() {
-            facts.snapshot_space = if_offered(ask!(self, "status", snapshot_space()).await)?;
+        self.fact(&[Fact::Condition, Fact::Sessions], status).await
+    }
+
+    /// The machines.
+    pub(crate) async fn fleet(&self) -> Result<Fleet, Failure> {
+        Ok(self.condition(false).await?.fleet)
+    }
+
+    /// The masters. Those of a group try their disks first.
+    pub(crate) async fn group(&self) -> Result<GroupStatus, Failure> {
+        let group = self.fact(&[Fact::Masters], |all| all.masters).await?;
+        if group.masters.len() <= 1 {
+            return Ok(group);
         }
-        if let Some(space) = facts.snapshot_space {
-            if space.evicted_files > 0 {
-                facts.evictions = if_offered(ask!(self, "status", evictions()).await)?;
-            }
-            if condition
-                .offsite
-                .as_ref()
-                .is_some_and(|state| state.run.is_some())
-            {
-                let call =
-                    async |link: AdminClient| link.offsite_progress(within(PAGE_TIMEOUT)).await;
-                facts.offsite_progress = self.try_since(TRASH_REVISION, call).await?.flatten();
-            }
-            let call = async |link: AdminClient| link.backup_space(within(PAGE_TIMEOUT)).await;
-            facts.backup = self.try_since(BACKUP_REVISION, call).await?.flatten();
-        }
-        facts.condition = Some(condition);
-        Ok(facts)
+        (self.fact(&[Fact::Masters, Fact::MastersBehind], |all| {
+            Some(all.group())
+        }))
+        .await
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the leading master, or describes the group if none leads.
 
 use crate::{
-    failure::{ALARM, Failure, NO_LEADER},
+    failure::{Cause, Failure, Outage},
     place::Masters,
     text::{Table, printable, span, thousands},
 };
@@ -159,31 +159,33 @@ impl Search<'_> {
         if alarms.is_empty() && self.errors.iter().any(DialError::is_refusal) {
             return Failure::Untrusted(why);
         }
+        let mut outage = Outage::Silent(masters.because.clone());
         if let Some(follower) = self.followers.first() {
-            why = match describe(self.keyring, follower).await {
-                Some(group) if group.leader().is_some() => why,
-                Some(group) if group.voters().1 == 0 => {
-                    format!("{why}; the master at {follower} is a spare without data")
+            (why, outage) = match describe(self.keyring, follower).await {
+                Some(group) if group.leader().is_some() => (why, outage),
+                Some(group) if group.voters().1 == 0 => (
+                    format!("{why}; the master at {follower} is a spare without data"),
+                    outage,
+                ),
+                Some(group) => {
+                    // If a majority answers, the alarms have the reason.
+                    let reason = match !alarms.is_empty() && has_majority(&group) {
+                        true => ", as far as this machine sees".to_owned(),
+                        false => format!(": {}", margin(&group)),
+                    };
+                    let why = format!("no master leads{reason}\n{}", table(&group).trim_end());
+                    (why, Outage::Leaderless)
                 }
-                // A majority answers, so the alarms have the reason.
-                Some(group) if !alarms.is_empty() && has_majority(&group) => format!(
-                    "{NO_LEADER}, as far as this machine sees\n{}",
-                    table(&group).trim_end()
-                ),
-                Some(group) => format!(
-                    "{NO_LEADER}: {}\n{}",
-                    margin(&group),
-                    table(&group).trim_end()
-                ),
-                None => format!("{NO_LEADER}: {why}"),
+                None => (format!("no master leads: {why}"), Outage::Leaderless),
             };
         }
-        why += &alarms;
-        let asked = masters.because.clone();
+        if !alarms.is_empty() {
+            outage = Outage::Explained;
+        }
         Failure::Unreachable {
-            why,
-            asked,
-            cause: crate::failure::Cause::Silence,
+            why: why + &alarms,
+            outage,
+            cause: Cause::Silence,
         }
     }
 }
@@ -235,7 +237,7 @@ pub(crate) async fn alarms(keyring: &Keyring, master: &Address) -> String {
     alarms
         .map(|one| {
             format!(
-                "{ALARM}  {}\n       {}",
+                "\nALARM  {}\n       {}",
                 printable(one.what.as_bytes()),
                 printable(one.remedy.as_bytes())
             )

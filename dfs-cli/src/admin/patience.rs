@@ -1,7 +1,10 @@
 //! Awaits a call whose duration grows with the tables, for as long as its master answers other calls.
 
 use crate::failure::{Cause, Failure, NO_REPLY};
-use dfs_proto::{service::AdminClient, wire::within};
+use dfs_proto::{
+    service::{AdminClient, Wanted},
+    wire::within,
+};
 use std::time::Duration;
 use tarpc::client::RpcError;
 use tokio::time::sleep;
@@ -46,7 +49,7 @@ pub(crate) async fn while_alive<T>(
     let silence = async {
         loop {
             sleep(PROBE_INTERVAL).await;
-            if let Err(error) = client.status(within(timeout)).await {
+            if let Err(error) = client.facts(within(timeout), Wanted::default()).await {
                 return error;
             }
         }

@@ -81,10 +81,10 @@ mod tests {
             let attempt = async |is_repeat| {
                 assert_eq!(is_repeat, made > 0);
                 made += 1;
-                let (why, asked) = (String::new(), String::new());
+                let (why, outage) = (String::new(), crate::failure::Outage::Leaderless);
                 match cause {
                     _ if made == 5 => Ok(()),
-                    Some(cause) => Err(Failure::Unreachable { why, asked, cause }),
+                    Some(cause) => Err(Failure::Unreachable { why, outage, cause }),
                     None => Err(Failure::NeedsAttention),
                 }
             };

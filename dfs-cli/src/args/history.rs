@@ -121,7 +121,7 @@ pub(crate) struct Diff {
     #[arg(short = '0', long, conflicts_with = "json")]
     pub(crate) null: bool,
 
-    /// The option `snapdir` of a mount that runs 0.5.0 or earlier
+    /// The name of the directory of snapshots [default: the mount's own]
     #[arg(long, value_name = "NAME")]
     pub(crate) snapdir: Option<OsString>,
 }

@@ -50,7 +50,6 @@ pub(crate) async fn run(args: &args::Backup, out: &mut dyn Write) -> Result<(), 
     }
     place::refuse_mounted(&path)?;
     let admin = Admin::of(&args.master).await?;
-    admin.require_machines()?;
     let prefix = format!("dfs-{}-", admin.status().await?.filesystem);
     let time = moment(SystemClock.wall())
         .replace(['-', ':'], "")
@@ -118,7 +117,6 @@ async fn schedule(args: &args::Backup, folder: PathBuf, every: Duration) -> Resu
 async fn unschedule(master: &args::Master, out: &mut dyn Write) -> Result<(), Failure> {
     TIMER.remove().await?;
     let admin = Admin::of(master).await?;
-    admin.require_machines()?;
     ask!(admin, "the schedule", expect_backup(None)).await?;
     print(
         out,

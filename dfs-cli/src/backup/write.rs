@@ -15,7 +15,6 @@ use dfs_host::{
 use dfs_proto::{
     checksum::SelfSummed,
     log::{SnapshotPart, StreamSpot},
-    wire::BACKUP_REVISION,
 };
 use std::{
     fs::{self, File},
@@ -52,7 +51,7 @@ pub(super) async fn once(
     }
     let last = named?;
     // A backup inside dfs may be lost with the masters, so it must not displace the earlier one.
-    if admin.revised().revision >= BACKUP_REVISION && place::refuse_mounted(&file).is_ok() {
+    if place::refuse_mounted(&file).is_ok() {
         // The file is valid without this. The master then retains the blocks of the earlier backup for longer.
         let _ = ask!(admin, "the backup", confirm_backup(last.at.stream)).await;
     }

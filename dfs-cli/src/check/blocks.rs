@@ -7,7 +7,7 @@ use super::{
     minions::Minions,
 };
 use crate::{
-    admin::{Admin, ask_patiently, if_offered},
+    admin::{Admin, ask_patiently},
     failure::Failure,
 };
 use dfs_host::progress::{Progress, Unit};
@@ -245,11 +245,7 @@ async fn compare(
             .find(|record: &&BlockRecord| record.block == block)
     };
     let spares_before = match records.len() < held.len() {
-        true => {
-            if_offered(asker.ask(Admin::fleet).await)?
-                .unwrap_or_default()
-                .spares_before
-        }
+        true => asker.ask(Admin::fleet).await?.spares_before,
         false => 0,
     };
     let faults = held

@@ -56,15 +56,9 @@ async fn check(args: &args::Check) -> Result<Report, Failure> {
     let mut found = blocks.check(&mut asker, status.blocks).await?;
     let mut losses = losses::fetch(&mut asker, &blocks.doubtful).await?;
     // Like the status, the check only notes a loss that concerns no present file.
-    let past = losses
-        .as_ref()
-        .map(losses::Losses::only_past)
-        .unwrap_or_default();
+    let past = losses.only_past();
     found.retain(|fault| !losses::is_among(&past, fault.block));
-    let hopeless = losses
-        .as_ref()
-        .map(losses::Losses::hopeless)
-        .unwrap_or_default();
+    let hopeless = losses.hopeless();
     let (mut left, curable): (Vec<_>, Vec<_>) = (found.iter().cloned())
         .partition(|fault| !args.repair || losses::is_among(&hopeless, fault.block));
     if !curable.is_empty() {

@@ -10,7 +10,6 @@ use dfs_host::progress::{Progress, Unit};
 use dfs_proto::{
     id::{BlockId, InodeId},
     service::{LossCursor, LostFile, SUSPECTS_MAX},
-    wire::LOSSES_REVISION,
 };
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,30 +18,23 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 pub(super) struct Losses(pub(super) Vec<LostFile>);
 
-/// Asks the master for all losses. Returns `None` if it is of an earlier release.
+/// Asks the master for all losses.
 pub(super) async fn fetch(
     asker: &mut Asker<'_>,
     suspects: &BTreeSet<BlockId>,
-) -> Result<Option<Losses>, Failure> {
+) -> Result<Losses, Failure> {
     let _progress = Progress::begin("searching for lost files", Unit::Time, None);
     let (mut files, mut next) = (Vec::new(), Some(LossCursor::FIRST));
     while let Some(from) = next {
         let some = Vec::from_iter(suspects.range(from.block..).take(SUSPECTS_MAX).copied());
-        let page = asker.ask(
-            async |admin| match admin.revised().revision >= LOSSES_REVISION {
-                true => ask_patiently!(admin, "lost files", lost_files(from, some.clone()))
-                    .await
-                    .map(Some),
-                false => Ok(None),
-            },
-        );
-        let Some(page) = page.await? else {
-            return Ok(None);
-        };
+        let page = asker.ask(async |admin| {
+            ask_patiently!(admin, "lost files", lost_files(from, some.clone())).await
+        });
+        let page = page.await?;
         files.extend(page.files);
         next = page.next;
     }
-    Ok(Some(Losses(files)))
+    Ok(Losses(files))
 }
 
 /// The ids under which faults concern a file: its block's, and that of its stripe's first shard.

@@ -2,7 +2,7 @@
 
 use super::{
     blocks::Tally,
-    judge::{Fault, FaultKind, Paths},
+    judge::{Fault, Paths},
     losses::Losses,
     tables::Tables,
 };
@@ -32,8 +32,8 @@ pub(super) struct Report {
     pub(super) left: Vec<Fault>,
     /// Paths of the affected files that have one.
     pub(super) paths: Paths,
-    /// The files that cannot be read, unless the master is too old to list them.
-    pub(super) losses: Option<Losses>,
+    /// The files that cannot be read.
+    pub(super) losses: Losses,
     /// Unresponsive minions, each with its last error.
     pub(super) silent: BTreeMap<MinionId, String>,
     /// Whether replica data was read.
@@ -49,25 +49,6 @@ impl Report {
         self.left.len() + self.tables.left.len()
     }
 
-    fn unreadable(&self) -> u64 {
-        self.losses.as_ref().map_or(0, Losses::present)
-    }
-
-    /// The lines about the files that cannot be read.
-    fn losses(&self) -> Vec<String> {
-        let is_gone = |fault: &Fault| fault.wrong == FaultKind::Gone;
-        match &self.losses {
-            Some(losses) => losses.lines(),
-            None if self.left.iter().any(is_gone) => {
-                vec![
-                    "more files may be unreadable; upgrade the masters for a complete list"
-                        .to_owned(),
-                ]
-            }
-            None => Vec::new(),
-        }
-    }
-
     /// Returns the exit code, a sum of bits as in fsck(8).
     pub(super) fn code(&self) -> u8 {
         let unseen =
@@ -76,7 +57,7 @@ impl Report {
         if self.left() < self.found() {
             code |= REPAIRED;
         }
-        if self.left() > 0 || self.unreadable() > 0 {
+        if self.left() > 0 || self.losses.present() > 0 {
             code |= LEFT;
         }
         if unseen {
@@ -96,14 +77,14 @@ impl Report {
         if self.left() > 0 {
             said.push(format!("{} left", count(self.left() as u64, "fault")));
         }
-        if let files @ 1.. = self.unreadable() {
+        if let files @ 1.. = self.losses.present() {
             said.push(format!("{} cannot be read", count(files, "file")));
         }
         if code & UNSEEN != 0 {
             said.push("check incomplete".to_owned());
         }
         match said.is_empty() {
-            true if self.losses().is_empty() => "all is well".to_owned(),
+            true if self.losses.lines().is_empty() => "all is well".to_owned(),
             true => "all present files are well".to_owned(),
             false => said.join(", "),
         }
@@ -124,8 +105,8 @@ impl Report {
             count(self.tally.replicas, "replica"),
         ));
         // Beside a list of lost files, no other path may look like one of them.
-        let losses = self.losses();
-        let is_listed = self.losses.is_some() && !losses.is_empty();
+        let losses = self.losses.lines();
+        let is_listed = !losses.is_empty();
         let says = |fault: &Fault| match is_listed {
             true => fault.what(),
             false => fault.says(&self.paths),
@@ -211,8 +192,8 @@ impl Report {
             "found": self.found.iter().map(fault).collect::<Vec<_>>(),
             "left": self.left.iter().map(fault).collect::<Vec<_>>(),
             "silent": silent,
-            "unreadable": self.losses.as_ref().map(|losses| losses.json(true)),
-            "unreadable_in_snapshots": self.losses.as_ref().map(|losses| losses.json(false)),
+            "unreadable": self.losses.json(true),
+            "unreadable_in_snapshots": self.losses.json(false),
         });
         format!("{value:#}\n")
     }
@@ -221,6 +202,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::judge::FaultKind;
     use dfs_proto::id::{BlockId, InodeId};
 
     fn fault(block: u64) -> Fault {
@@ -248,7 +230,7 @@ mod tests {
             found: found.iter().copied().map(fault).collect(),
             left: left.iter().copied().map(fault).collect(),
             paths: Paths::new(),
-            losses: Some(Losses::default()),
+            losses: Losses::default(),
             silent: BTreeMap::new(),
             read: true,
         }

@@ -93,7 +93,8 @@ impl Pages {
                 None => Admin::reach(self.masters.clone(), TIMEOUT).await?,
             };
             let document = self.view(&admin, location).await?;
-            self.admin = Some(admin);
+            // A mount ends each relayed link after some minutes.
+            self.admin = Some(admin).filter(|_| !self.is_relayed);
             Ok(document)
         };
         let failing = Some(Health::Failing);
@@ -102,7 +103,7 @@ impl Pages {
             _ if self.is_relayed => (
                 None,
                 "The console gets no answer through this machine's mount.",
-                "The mount may be down, cut off from the masters, or of an earlier build. `dfs mounts` shows its state.".to_owned(),
+                "The mount may be down, or cut off from the masters. `dfs mounts` shows its state.".to_owned(),
             ),
             Ok(Err(failure)) if failure.cause().is_none() => (None, "The console cannot read the cluster.", failure.to_string()),
             Ok(Err(failure)) => (failing, "The console reaches no leading master.", failure.to_string()),
@@ -111,10 +112,7 @@ impl Pages {
     }
 
     async fn view(&mut self, admin: &Admin, location: &Location) -> Result<String, Failure> {
-        let why =
-            "A master runs an earlier build, so upgrade all masters. Until then, use `dfs status`.";
-        let facts = admin.facts(location.wanted(), TIMEOUT).await?;
-        let mut facts = facts.ok_or_else(|| Failure::Declined(why.to_owned()))?;
+        let mut facts = admin.facts(location.wanted(), TIMEOUT).await?;
         let place = Place {
             masters: self.masters.clone(),
             path: location.path(),

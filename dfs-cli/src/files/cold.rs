@@ -36,11 +36,7 @@ pub(crate) async fn run(args: &args::Cold, out: &mut dyn Write) -> Result<(), Fa
     loop {
         poll.tick().await;
         let Condition { status, cold, .. } = admin.condition(false).await?;
-        let cold = cold.ok_or_else(|| {
-            Failure::Declined(
-                "the leading master runs an earlier build; upgrade it first".to_owned(),
-            )
-        })?;
+        let cold = cold.unwrap_or_default();
         quiet = if cold.is_counted && cold.due_bytes + cold.under_way == 0 {
             quiet + 1
         } else {
@@ -76,16 +72,12 @@ pub(crate) async fn run(args: &args::Cold, out: &mut dyn Write) -> Result<(), Fa
 
 /// Changes a setting; `what` names its subject in an error.
 pub(crate) async fn set(admin: &Admin, what: &str, setting: ColdSetting) -> Result<(), Failure> {
-    admin.require_upkeep()?;
     // The master first waits for the mounts.
     ask!(admin, what, set_cold(setting), 3 * PAGE_TIMEOUT).await
 }
 
-/// The directories with a rule. An earlier master has none.
+/// The directories with a rule.
 pub(crate) async fn rules(admin: &Admin) -> Result<Vec<(Vec<u8>, ColdRule)>, Failure> {
-    if !admin.has_upkeep() {
-        return Ok(Vec::new());
-    }
     let all = ask!(admin, "policies", cold_rules()).await?;
     Ok(all
         .into_iter()

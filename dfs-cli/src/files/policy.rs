@@ -75,24 +75,17 @@ async fn set(args: &args::PolicySet, out: &mut dyn Write) -> Result<(), Failure>
     print(&own.collect::<Vec<_>>(), out)
 }
 
-/// The progress of the master's propagation, if one runs and the master reports it.
+/// The progress of the master's propagation, if one runs and this identity may see it.
 async fn propagated(admin: &Admin) -> Result<Option<u64>, Failure> {
-    if !admin.has_long_jobs() {
-        return Ok(None);
-    }
     Ok(if_offered(ask!(admin, "policies", propagated()).await)?.flatten())
 }
 
 async fn exclude(admin: &Admin, path: &str, attr: &Attr, is_excluded: bool) -> Result<(), Failure> {
-    admin.require_recent(path)?;
     ask_patiently!(admin, path, set_exclusion(attr.inode, is_excluded)).await
 }
 
-/// The directories with `--snapshots none`. An earlier master has none.
+/// The directories with `--snapshots none`.
 async fn exclusions(admin: &Admin) -> Result<Vec<Vec<u8>>, Failure> {
-    if admin.require_recent("policies").is_err() {
-        return Ok(Vec::new());
-    }
     let paths = ask!(admin, "policies", exclusions()).await?;
     Ok(paths.into_iter().map(Vec::from).collect())
 }

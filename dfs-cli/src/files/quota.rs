@@ -12,7 +12,6 @@ use dfs_proto::{
     id::InodeId,
     service::{QuotaOrigin, QuotaRule, QuotaStatus},
     view::Limits,
-    wire::DEFAULTS_REVISION,
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, ffi::OsStr, io::Write, os::unix::ffi::OsStrExt, path::Path};
@@ -75,10 +74,10 @@ fn changed(args: &args::QuotaSet, present: Option<Limits>) -> Limits {
     }
 }
 
-/// All quota rules by their directory. An earlier master has none.
+/// All quota rules by their directory.
 pub(crate) async fn rules(admin: &Admin) -> Result<BTreeMap<InodeId, QuotaRule>, Failure> {
     let (mut rules, mut after) = (BTreeMap::new(), InodeId(0));
-    while admin.revised().revision >= DEFAULTS_REVISION {
+    loop {
         let page = ask_patiently!(admin, "quotas", quota_rules(after)).await?;
         let Some(last) = page.last() else { break };
         after = last.directory;
@@ -93,12 +92,6 @@ pub(crate) async fn send_default(
     (path, directory): (&str, InodeId),
     each: Option<Limits>,
 ) -> Result<(), Failure> {
-    if admin.revised().revision < DEFAULTS_REVISION {
-        let earlier = || "the leading master runs an earlier build; upgrade it first".to_owned();
-        return Err(Failure::Declined(
-            admin.relayed.clone().unwrap_or_else(earlier),
-        ));
-    }
     ask_patiently!(admin, path, set_default_quota(directory, each)).await
 }
 

@@ -81,7 +81,7 @@ pub(crate) async fn walk(
                 directory,
                 by_owner,
             };
-            let part = next_part(admin, shown, asker.clone(), request).await?;
+            let part = ask!(admin, shown, usage(asker.clone(), request), PART_TIMEOUT).await?;
             intact = Some(token);
             Ok(part)
         };
@@ -91,24 +91,5 @@ pub(crate) async fn walk(
         if !observe(&tally) || is_last {
             return Ok(tally);
         }
-    }
-}
-
-async fn next_part(
-    admin: &Admin,
-    shown: &str,
-    asker: Asker,
-    request: UsageRequest,
-) -> Result<UsagePart, Failure> {
-    let earlier = |why: &str| Err(Failure::Declined(format!("{why}; du(1) works meanwhile")));
-    if admin.relayed.is_none() && !admin.has_long_jobs() {
-        return earlier("the leading master runs an earlier build, and needs an upgrade");
-    }
-    match ask!(admin, shown, usage(asker, request), PART_TIMEOUT).await {
-        // A relay states no revision, and closes the link on an unknown call.
-        Err(Failure::Untrusted(_)) => {
-            earlier("the mount has ended, or runs an earlier build and needs `dfs reload`")
-        }
-        answer => answer,
     }
 }

@@ -101,7 +101,6 @@ pub(crate) async fn run(args: &args::CloneTree, out: &mut dyn Write) -> Result<(
         Target::of(&args.master, &args.source).await?,
         destination(args).await?,
     );
-    source.admin.require_past().await?;
     if source.root().await? != target.root().await? {
         return Err(target.not_undone("it is in another file system than the source; use cp"));
     }

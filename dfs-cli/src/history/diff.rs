@@ -1,6 +1,6 @@
 //! `dfs diff`: compares two instants of a tree, as the caller. It reads no content.
 //!
-//! The master compares. With an earlier master or mount, the command walks both trees through `.snapshot`.
+//! The command finds both instants through `.snapshot`, and the master compares them.
 
 use super::{
     differences::Differences,
@@ -103,7 +103,9 @@ impl Subject {
     fn at(&self, text: &str) -> Result<Root, Failure> {
         let snapdirs = self.snapdirs()?;
         let (top, _) = snapdirs.last().ok_or_else(|| {
-            Failure::Declined("this mount shows no snapshots: upgrade all masters first, run `dfs reload`, or name its --snapdir".to_owned())
+            Failure::Declined(
+                "this mount shows no snapshots: mount it without `snapdir=`".to_owned(),
+            )
         })?;
         let names = listing::entries(top)?;
         let names = BTreeSet::from_iter(
@@ -163,39 +165,16 @@ fn stat(path: &Path) -> io::Result<Option<Metadata>> {
     }
 }
 
-fn differs(old: &Metadata, new: &Metadata) -> bool {
-    let of_directory = |one: &Metadata| (one.mode(), one.uid(), one.gid());
-    let of_file = |one: &Metadata| {
-        (
-            one.file_type(),
-            one.created().ok(),
-            one.len(),
-            one.ctime(),
-            one.ctime_nsec(),
-        )
-    };
-    match old.is_dir() {
-        true => of_directory(old) != of_directory(new),
-        false => of_file(old) != of_file(new),
-    }
-}
-
 struct Comparison<'a> {
     args: &'a args::Diff,
-    roots: [PathBuf; 2],
     out: &'a mut dyn Write,
     /// The differences so far, and the paths that could not be compared.
     found: u64,
     unread: u64,
-    /// The last path that the master has reported. A walk continues after it.
-    reported: Option<PathBuf>,
 }
 
 impl Comparison<'_> {
     fn report(&mut self, change: &str, path: &Path, is_directory: bool) -> io::Result<()> {
-        if Some(path) <= self.reported.as_deref() {
-            return Ok(());
-        }
         let own = if is_directory {
             OsString::from(".")
         } else {
@@ -223,69 +202,13 @@ impl Comparison<'_> {
         }
     }
 
-    /// Reports one path, and returns the names below it that remain to be compared.
-    fn visit(&mut self, path: &Path) -> io::Result<io::Result<BTreeSet<OsString>>> {
-        let both = self
-            .roots
-            .each_ref()
-            .map(|root| PathBuf::from_iter(root.iter().chain(path)));
-        let (old, new) = match (stat(&both[0]), stat(&both[1])) {
-            (Ok(old), Ok(new)) => (old, new),
-            // A file leaves a snapshot only after a change.
-            (Err(error), Ok(new))
-                if error.raw_os_error() == Some(libc::EIO) && self.args.to.is_none() =>
-            {
-                self.report(new.map_or("removed", |_| "changed"), path, false)?;
-                return Ok(Ok(BTreeSet::new()));
-            }
-            (Err(error), _) | (_, Err(error)) => return Ok(Err(error)),
-        };
-        let mut names = BTreeSet::new();
-        match (&old, &new) {
-            (Some(old), Some(new)) if old.is_dir() == new.is_dir() => {
-                if differs(old, new) {
-                    self.report("changed", path, old.is_dir())?;
-                }
-                for side in both.iter().filter(|_| old.is_dir()) {
-                    match listing::try_entries(side) {
-                        Ok(listed) => names.extend(
-                            listed
-                                .iter()
-                                .filter_map(|path| path.file_name())
-                                .map(OsString::from),
-                        ),
-                        Err(error) => return Ok(Err(error)),
-                    }
-                }
-            }
-            _ => {
-                for (change, side) in [("removed", &old), ("added", &new)] {
-                    side.iter()
-                        .try_for_each(|found| self.report(change, path, found.is_dir()))?;
-                }
-            }
-        }
-        Ok(Ok(names))
-    }
-
     fn note_unread(&mut self, path: &Path, error: &io::Error) {
         self.unread += 1;
         let path = printable(self.args.path.join(path).as_os_str().as_bytes());
         eprintln!("dfs: cannot compare {path}: {error}");
     }
 
-    fn walk(&mut self) -> io::Result<()> {
-        let mut pending = vec![PathBuf::new()];
-        while let Some(path) = pending.pop() {
-            match self.visit(&path)? {
-                Ok(names) => pending.extend(names.into_iter().rev().map(|name| path.join(name))),
-                Err(error) => self.note_unread(&path, &error),
-            }
-        }
-        Ok(())
-    }
-
-    fn print(&mut self, one: &Difference) -> io::Result<PathBuf> {
+    fn print(&mut self, one: &Difference) -> io::Result<()> {
         let path = PathBuf::from_iter(
             one.path
                 .iter()
@@ -299,25 +222,23 @@ impl Comparison<'_> {
             DifferenceKind::Denied => self.note_unread(&path, &error(libc::EACCES)),
             DifferenceKind::Missing => self.note_unread(&path, &error(libc::EIO)),
         }
-        Ok(path)
+        Ok(())
     }
 
-    /// Prints the master's differences. Returns whether they are complete.
-    async fn fetch(&mut self, differences: Option<Differences>) -> Result<bool, Failure> {
-        let Some(mut differences) = differences else {
-            return Ok(false);
-        };
+    /// Prints the master's differences.
+    async fn fetch(&mut self, mut differences: Differences) -> Result<(), Failure> {
         let shown = printable(self.args.path.as_os_str().as_bytes());
-        let (mut last, mut compared, mut progress) = (None, 0, None);
-        while let Some(page) = differences.next(&shown).await? {
+        let (mut compared, mut progress) = (0, None);
+        loop {
+            let page = differences.next(&shown).await?;
             // A bar would overwrite the output on the same terminal.
             let shares_terminal = io::stdout().is_terminal();
             progress.take_if(|_| shares_terminal && !page.differences.is_empty());
             for one in &page.differences {
-                last = last.max(Some(self.print(one).map_err(machine("print"))?));
+                self.print(one).map_err(machine("print"))?;
             }
             if !page.has_more {
-                return Ok(true);
+                return Ok(());
             }
             self.out.flush().map_err(machine("print"))?;
             compared += page.compared;
@@ -327,8 +248,6 @@ impl Comparison<'_> {
                 progress.get_or_insert_with(begin).at(compared);
             }
         }
-        self.reported = last;
-        Ok(false)
     }
 }
 
@@ -355,16 +274,12 @@ pub(crate) async fn run(args: &args::Diff, out: &mut dyn Write) -> Result<(), Fa
     }
     let mut comparison = Comparison {
         args,
-        roots,
         out,
         found: 0,
         unread: 0,
-        reported: None,
     };
-    let differences = Differences::of(&subject.point, &subject.path, [old.side, new.side]).await;
-    if !comparison.fetch(differences).await? {
-        comparison.walk().map_err(machine("print"))?;
-    }
+    let differences = Differences::of(&subject.point, &subject.path, [old.side, new.side]).await?;
+    comparison.fetch(differences).await?;
     if args.json {
         let start = if comparison.found == 0 { "[" } else { "" };
         writeln!(comparison.out, "{start}]").map_err(machine("print"))?;

@@ -4,7 +4,7 @@ use crate::{
     admin::{Admin, PAGE_TIMEOUT, ask_patiently, retry::Retry, this_user},
     args,
     failure::Failure,
-    place::{self, Place},
+    place::Place,
 };
 use dfs_proto::{
     name::Name,
@@ -19,45 +19,39 @@ use std::{
 /// A comparison on the master.
 pub(super) struct Differences {
     place: Place,
-    admin: Option<Admin>,
+    admin: Admin,
     asker: Asker,
     request: DiffRequest,
 }
 
-/// `None` if the leader or the relay runs an earlier release.
-async fn connect(place: &Place) -> Result<Option<Admin>, Failure> {
-    let admin = Admin::of_place(place, PAGE_TIMEOUT).await?;
-    Ok(admin.has_diff().await?.then_some(admin))
-}
-
 impl Differences {
-    /// Prepares the comparison of a path below the mount on `point`. `None` if this process reaches
-    /// no master that compares.
-    pub(super) async fn of(point: &Path, path: &Path, sides: [DiffSide; 2]) -> Option<Differences> {
+    /// Prepares the comparison of a path below the mount on `point`.
+    pub(super) async fn of(
+        point: &Path,
+        path: &Path,
+        sides: [DiffSide; 2],
+    ) -> Result<Differences, Failure> {
         let master = args::Master {
             master: Vec::new(),
             timeout: PAGE_TIMEOUT,
         };
-        let place = place::place(&master, point)
-            .ok()
-            .filter(|place| place.mounted.is_some())?;
+        let (admin, place) = Admin::of_path(&master, point).await?;
         let above = place
             .path
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty());
-        let names = above.chain(
-            path.strip_prefix(point)
-                .ok()?
-                .iter()
-                .map(OsStrExt::as_bytes),
-        );
+        let below = path
+            .iter()
+            .skip(point.iter().count())
+            .map(OsStrExt::as_bytes);
+        let path = above.chain(below).map(Name::new).collect::<Result<_, _>>();
         let (path, user) = (
-            names.map(Name::new).collect::<Result<_, _>>().ok()?,
+            path.map_err(|why| Failure::Declined(why.to_string()))?,
             this_user(),
         );
         let token = RandomState::new().hash_one(std::process::id());
-        Some(Differences {
-            admin: Some(connect(&place).await.ok()??),
+        Ok(Differences {
+            admin,
             place,
             asker: Asker {
                 is_privileged: user.uid == 0,
@@ -73,25 +67,17 @@ impl Differences {
         })
     }
 
-    /// The next page; `None` if a master of an earlier release has become the leader.
-    pub(super) async fn next(&mut self, shown: &str) -> Result<Option<DiffPage>, Failure> {
+    /// The next page.
+    pub(super) async fn next(&mut self, shown: &str) -> Result<DiffPage, Failure> {
         let attempt = async |is_repeat| {
-            self.admin.take_if(|_| is_repeat);
-            self.attempt(shown).await
+            if is_repeat {
+                self.admin = Admin::of_place(&self.place, PAGE_TIMEOUT).await?;
+            }
+            let (asker, request) = (self.asker.clone(), self.request.clone());
+            ask_patiently!(self.admin, shown, diff(asker, request)).await
         };
-        Retry::OUTAGE.run(attempt).await
-    }
-
-    async fn attempt(&mut self, shown: &str) -> Result<Option<DiffPage>, Failure> {
-        if self.admin.is_none() {
-            self.admin = connect(&self.place).await?;
-        }
-        let Some(admin) = &self.admin else {
-            return Ok(None);
-        };
-        let (asker, request) = (self.asker.clone(), self.request.clone());
-        let page = ask_patiently!(admin, shown, diff(asker, request)).await?;
+        let page = Retry::OUTAGE.run(attempt).await?;
         self.request.pass(&page);
-        Ok(Some(page))
+        Ok(page)
     }
 }

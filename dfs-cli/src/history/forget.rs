@@ -14,22 +14,13 @@ use dfs_host::{
 use dfs_proto::{
     attr::{Attr, FileKind},
     service::{Erased, Erasing, Forgotten, Subject},
-    wire::within,
 };
-use futures::future::OptionFuture;
 use std::{
     hash::{BuildHasher, RandomState},
     io::Write,
-    time::Duration,
 };
 
-/// A master of an earlier release scans the whole tree before it replies.
-const TIMEOUT: Duration = Duration::from_secs(1800);
-
 async fn erase(target: &Target, subject: Subject) -> Result<Erased, Failure> {
-    if !target.admin.has_diff().await? {
-        return erase_in_one_call(target, subject).await;
-    }
     let progress = Progress::begin("forgetting files", Unit::Items, None);
     let token = RandomState::new().hash_one(std::process::id());
     loop {
@@ -48,26 +39,6 @@ async fn erase(target: &Target, subject: Subject) -> Result<Erased, Failure> {
             Erasing::Done(erased) => return Ok(erased),
         }
     }
-}
-
-async fn erase_in_one_call(target: &Target, subject: Subject) -> Result<Erased, Failure> {
-    let progress = Progress::begin("forgetting", Unit::Time, None);
-    let (client, asker) = (target.admin.revised(), target.asker(&subject));
-    let (context, below) = (within(TIMEOUT), target.below.clone());
-    let erased = match target.admin.has_past().await? {
-        true => client.client.erase(context, asker, subject, below).await,
-        false => {
-            let reply = client.forget(context, asker, subject, below).await;
-            reply.map(|result| {
-                result.map(|forgotten| Erased {
-                    forgotten,
-                    ..Erased::default()
-                })
-            })
-        }
-    };
-    drop(progress);
-    target.admin.answer(&target.shown, erased)
 }
 
 /// Runs `dfs forget`. Before a repeat, an interrupted run may have done all the work.
@@ -159,8 +130,11 @@ async fn report(target: &Target, erased: &Erased, out: &mut dyn Write) -> Result
 
 /// Whether some data is known to be coded.
 async fn has_stripes(target: &Target) -> bool {
-    let is_known = target.admin.has_upkeep() || target.admin.relayed.is_some();
-    let condition = OptionFuture::from(is_known.then(|| target.admin.condition(false))).await;
-    let cold = condition.and_then(|condition| condition.ok()?.cold);
+    let cold = target
+        .admin
+        .condition(false)
+        .await
+        .ok()
+        .and_then(|all| all.cold);
     cold.is_some_and(|cold| !cold.shapes.is_empty())
 }

@@ -2,7 +2,7 @@
 
 use super::{target::Target, times::local};
 use crate::{
-    admin::{PAGE_TIMEOUT, ask, if_offered},
+    admin::ask,
     args,
     failure::Failure,
     files::attr,
@@ -12,7 +12,6 @@ use dfs_host::settings::show_bytes;
 use dfs_proto::{
     attr::FileKind,
     service::{PastEntry, Subject},
-    wire::within,
 };
 use serde_json::Value;
 use std::io::Write;
@@ -23,15 +22,7 @@ pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(),
     let Some(subject) = target.contents().or(target.entry.clone()) else {
         return if args.json { print(out, "[]") } else { Ok(()) };
     };
-    let names_users = subject.name.is_none() && target.admin.may_name_users();
-    let mut entries = match if_offered(all(&target, &subject, names_users).await)? {
-        Some(entries) => entries,
-        // An earlier relay has closed the link. Any other refusal is repeated.
-        None => {
-            let again = Target::of(&args.master, &args.path).await?;
-            all(&again, &subject, false).await?
-        }
-    };
+    let mut entries = all(&target, &subject).await?;
     entries.sort_by_key(|entry| entry.removed);
     if args.json {
         return print(out, entries.iter().map(as_json).collect::<Value>());
@@ -83,16 +74,16 @@ fn as_json(entry: &PastEntry) -> Value {
 async fn all(
     target @ Target { admin, shown, .. }: &Target,
     subject: &Subject,
-    names_users: bool,
 ) -> Result<Vec<PastEntry>, Failure> {
     let (mut entries, mut after) = (Vec::new(), None);
     loop {
-        let (client, asker) = (admin.revised(), target.asker(subject));
-        let (mut page, removers) = if names_users {
-            ask!(admin, shown, removals(asker, subject.clone(), after)).await?
-        } else {
-            let page = client.history(within(PAGE_TIMEOUT), asker, subject.clone(), after);
-            (admin.answer(shown, page.await)?, Vec::new())
+        let asker = target.asker(subject);
+        let (mut page, removers) = match subject.name {
+            None => ask!(admin, shown, removals(asker, subject.clone(), after)).await?,
+            Some(_) => (
+                ask!(admin, shown, history_as(asker, subject.clone(), after)).await?,
+                Vec::new(),
+            ),
         };
         for (entry, remover) in page.entries.iter_mut().zip(removers) {
             entry.remover = remover;

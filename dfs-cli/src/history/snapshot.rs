@@ -12,6 +12,7 @@ use dfs_host::{
     report::snapshot_time,
     settings::show_bytes,
 };
+use dfs_proto::service::Fact;
 use dfs_proto::{
     error::FsError,
     name::Name,
@@ -120,7 +121,6 @@ async fn create(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let (name, admin) = (valid(text)?, Admin::of(master).await?);
-    admin.require_past().await?;
     let shown = shell_word(text.trim());
     // The master waits for the mounts, and then for the minions.
     let late = match ask!(
@@ -159,7 +159,6 @@ async fn remove(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let (name, admin) = (valid(&args.name)?, Admin::of(&args.master).await?);
-    admin.require_past().await?;
     let shown = shell_word(args.name.trim());
     match ask!(admin, "the snapshot", remove_snapshot(name)).await {
         Err(Failure::Refused {
@@ -186,7 +185,7 @@ async fn remove(
 pub(super) const OFF: &str = "snapshots are off; turn them on with `dfs snapshot keep 60m,24h,14d`";
 
 async fn list(admin: &Admin) -> Result<Snapshots, Failure> {
-    ask!(admin, "the snapshots", snapshots()).await
+    admin.fact(&[Fact::Snapshots], |all| all.snapshots).await
 }
 
 fn summary(

@@ -13,10 +13,9 @@ use dfs_host::{
     settings::show_bytes,
 };
 use dfs_proto::service::{
-    BackupSpace, Eviction, EvictionCause, Facts, NamedSnapshots, Offsite, OffsiteProgress,
+    BackupSpace, Eviction, EvictionCause, Fact, Facts, NamedSnapshots, Offsite, OffsiteProgress,
     SnapshotSpace,
 };
-use dfs_proto::wire::DEFAULTS_REVISION;
 use serde_json::{Value, json};
 use std::{io::Write, time::Duration};
 
@@ -211,14 +210,10 @@ fn eviction_json(one: &Eviction) -> Value {
 pub(super) async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
     let what = "the space of snapshots";
-    admin.require_recent(what)?;
     let directories = ask!(admin, what, snapshot_directories(), LISTING_TIMEOUT).await?;
-    let causes = match admin.revised().revision {
-        DEFAULTS_REVISION.. => ask!(admin, what, snapshot_causes(), LISTING_TIMEOUT).await?,
-        _ => Vec::new(),
-    };
+    let causes = ask!(admin, what, snapshot_causes(), LISTING_TIMEOUT).await?;
+    let evictions = admin.fact(&[Fact::Evictions], |all| all.evictions).await?;
     if args.json {
-        let evictions = ask!(admin, "the evictions", evictions()).await?;
         let directories = directories.iter().map(|one| {
             let path = (!one.path.is_empty()).then(|| verbatim(&one.path));
             json!({ "path": path, "bytes": one.bytes })
@@ -260,7 +255,7 @@ pub(super) async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<()
             format!("\n{}each master stores that; {remedy}", table.render()),
         )?;
     }
-    for one in ask!(admin, "the evictions", evictions()).await? {
+    for one in evictions {
         print(
             out,
             format!("evicted at {}: {}", local(one.at), evicted(&one)),
@@ -276,7 +271,6 @@ pub(super) async fn set_floor(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let admin = Admin::of(master).await?;
-    admin.require_recent("the floor")?;
     ask!(admin, "the floor", set_snapshot_floor(bytes)).await?;
     if bytes == 0 {
         return print(

@@ -86,11 +86,9 @@ pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Fa
                 true => oldest_removal(&mut target, args, subject).await,
                 false => None,
             };
-            if target.admin.may_name_users() {
-                // The files are back, so a missing name must not fail the command.
-                let remover = ask!(target.admin, "the remover", remover(token)).await;
-                answer.notes.remover = remover.unwrap_or_default();
-            }
+            // The files are back, so a missing name must not fail the command.
+            let remover = ask!(target.admin, "the remover", remover(token)).await;
+            answer.notes.remover = remover.unwrap_or_default();
             let outcome = Outcome {
                 target: &target,
                 new_name,
@@ -185,13 +183,13 @@ pub(super) async fn follow(
         {
             target.admin = again.admin;
         }
-        let (client, asker) = (target.admin.revised(), target.asker(&request.subject));
+        let (client, asker) = (&target.admin.client, target.asker(&request.subject));
         let (context, request) = (within(PAGE_TIMEOUT), request.clone());
         let answer = match work {
-            Work::Clone(to, _) => client.client.clone_tree(context, asker, request, to).await,
+            Work::Clone(to, _) => client.clone_tree(context, asker, request, to).await,
             _ => {
                 client
-                    .undo(context, asker, request, matches!(work, Work::Dry))
+                    .undo_as(context, asker, request, matches!(work, Work::Dry))
                     .await
             }
         };

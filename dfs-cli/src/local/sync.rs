@@ -24,12 +24,7 @@ pub(crate) fn run(args: &args::SyncMount) -> Result<(), Failure> {
         let Err(error) = in_time(|| sync(named.unwrap_or(&mount.point))) else {
             continue;
         };
-        let why = match error.raw_os_error() {
-            Some(libc::ENOTTY) => {
-                "its mount runs an earlier release; run `dfs reload` first".to_owned()
-            }
-            _ => format!("{error}; keep your originals, and see `dfs conflicts` and `dfs status`"),
-        };
+        let why = format!("{error}; keep your originals, and see `dfs conflicts` and `dfs status`");
         failures.push(format!(
             "{} is not synced: {why}",
             printable(mount.point.as_os_str().as_bytes())

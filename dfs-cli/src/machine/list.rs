@@ -82,7 +82,6 @@ fn as_json(one: &MachineStatus, mounts: &[MountStatus]) -> Value {
 /// Runs `dfs events`.
 pub(crate) async fn events(args: &args::Events, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.listing.master).await?;
-    admin.require_machines()?;
     let mut all: Vec<ClusterEvent> = Vec::new();
     loop {
         let before = all.last().map_or(u64::MAX, |oldest| oldest.number);

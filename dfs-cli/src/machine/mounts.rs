@@ -15,7 +15,6 @@ use std::{collections::BTreeSet, io::Write};
 /// Runs `dfs mounts` for the whole cluster.
 pub(crate) async fn mounts(args: &args::Mounts, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
-    admin.require_upkeep()?;
     let all = admin.condition(true).await?.mounts;
     if let Some(typed) = &args.clear {
         let names = Vec::from_iter(BTreeSet::from_iter(all.iter().map(|one| &*one.machine)));

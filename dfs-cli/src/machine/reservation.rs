@@ -82,11 +82,6 @@ impl Subject {
     /// Sets or ends the absence without a check. Returns the printable name.
     pub(super) async fn announce(&self, leave: Leave) -> Result<String, Failure> {
         let (admin, machine) = self.find().await?;
-        let leave = match leave {
-            Leave::Held(time) if !admin.has_upkeep() => Leave::Planned(time),
-            Leave::Released(_) if !admin.has_upkeep() => Leave::Cancelled,
-            other => other,
-        };
         let shown = printable(machine.name.as_bytes());
         ask!(admin, &shown, leave(machine.name, leave)).await?;
         Ok(shown)
@@ -121,10 +116,10 @@ impl Subject {
             .time
             .filter(|_| has_daemons && (is_waived || found == Hindrances::default()));
         if let Some(time) = time {
-            let leave = match (is_waived, admin.has_upkeep()) {
-                (false, _) => Leave::IfSafe(time),
-                (true, true) => Leave::IfSafest(time),
-                (true, false) => Leave::Planned(time),
+            let leave = if is_waived {
+                Leave::IfSafest(time)
+            } else {
+                Leave::IfSafe(time)
             };
             let shown = printable(machine.name.as_bytes());
             found = Hindrances::default();

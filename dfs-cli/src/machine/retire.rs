@@ -23,13 +23,9 @@ pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), 
     let connect = || Admin::reach(masters.clone(), args.master.timeout);
     let (identities, status) = (machine.identities.clone(), admin.status_again().await?);
     let name = printable(machine.name.as_bytes());
-    check(
-        &machine,
-        &admin.group().await?.unwrap_or_default(),
-        &identities,
-    )
-    .and(check_others(&machine, &status, &admin.fleet().await?))
-    .map_err(|why| Failure::Declined(format!("{name} {why}")))?;
+    check(&machine, &admin.group().await?, &identities)
+        .and(check_others(&machine, &status, &admin.fleet().await?))
+        .map_err(|why| Failure::Declined(format!("{name} {why}")))?;
     // A drain cannot move these, so nothing changes before the answer.
     if args.lose_blocks {
         admin.announce_loss(&machine.minions, false).await?;
@@ -53,7 +49,7 @@ pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), 
         minion::await_drained(&masters, args.master.timeout, one.minion, out).await?;
     }
     let admin = connect().await?;
-    let group = admin.group().await?.unwrap_or_default();
+    let group = admin.group().await?;
     let admin = masters::relieve(admin, &group, |member| {
         machine.masters.contains_key(&member)
     })
@@ -80,7 +76,7 @@ pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), 
             .await?;
     }
     let group = connect().await?.group().await;
-    conclude(&machine, group.ok().flatten(), out)
+    conclude(&machine, group.ok(), out)
 }
 
 /// Refuses before the drain what the leader would refuse after it.

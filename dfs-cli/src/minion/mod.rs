@@ -100,14 +100,8 @@ pub(crate) async fn await_drained(
     loop {
         // Reconnect for each poll, because the master may have been replaced.
         let ask = async || {
-            let admin = connect().await?;
-            match admin.has_upkeep() {
-                true => admin
-                    .condition(false)
-                    .await
-                    .map(|all| (all.status, all.fleet.notes)),
-                false => admin.status().await.map(|status| (status, Vec::new())),
-            }
+            let all = connect().await?.condition(false).await?;
+            Ok((all.status, all.fleet.notes))
         };
         let (status, notes) = through_outage(OUTAGE_MAX, ask).await?;
         let found = status.minions.iter().find(|one| one.minion == minion);

@@ -37,7 +37,7 @@ pub(crate) fn table() -> Result<Vec<Mount>, Failure> {
     all().map_err(machine("read the table of mounts"))
 }
 
-/// A mount's name for the directory of snapshots. The mount answers without the master, and up to 0.5.0 not at all.
+/// A mount's name for the directory of snapshots. The mount answers without the master.
 pub(crate) fn snapdir(point: &Path) -> OsString {
     let mut name = [0; NAME_BYTES_MAX];
     match rustix::fs::getxattr(point, SNAPDIR_XATTR, &mut name[..]) {

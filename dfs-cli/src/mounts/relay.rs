@@ -5,9 +5,9 @@ use dfs_host::disk::send_file;
 use dfs_proto::{
     attr::Attr,
     error::FsError,
-    mount::{TRANSLATES_IDS, proving_relay_names, relay_names},
+    mount::{TRANSLATES_IDS, relay_names},
     service::AdminClient,
-    wire::{Client, Link, PROTOCOL_VERSION, Revised, within},
+    wire::{Client, Link, PROTOCOL_VERSION, within},
 };
 use std::{fs::File, os::unix::fs::OpenOptionsExt, path::Path, time::Duration};
 use tarpc::client::RpcError;
@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// Time for a mount to say whether it needs a proof. After it, the plain socket is used.
+/// Time for a mount to say whether it needs a proof.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause before a mount without a master is asked again.
@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// The answer of a mount about its root.
 pub(crate) enum Root {
     /// The mount's relay, the root's attributes, and whether the mount maps ids or squashes this user.
-    Found(Revised<AdminClient>, Box<Attr>, bool),
+    Found(AdminClient, Box<Attr>, bool),
     /// The mount has no relay, or refuses this user.
     NotRelayed,
     /// The mount is frozen, or reaches no master.
@@ -41,8 +41,8 @@ pub(crate) async fn root(point: &Path, patience: Duration) -> Root {
             return Root::NotRelayed;
         };
         let left = until.duration_since(Instant::now());
-        match mount.client.find(within(left), "/".into()).await {
-            Ok(Ok(root)) => match mount.client.find(within(left), TRANSLATES_IDS.into()).await {
+        match mount.find(within(left), "/".into()).await {
+            Ok(Ok(root)) => match mount.find(within(left), TRANSLATES_IDS.into()).await {
                 Ok(Err(FsError::Unavailable(_))) | Err(_) => sleep(RETRY).await,
                 Ok(found) => return Root::Found(mount, root.into(), found.is_ok()),
             },
@@ -56,24 +56,17 @@ pub(crate) async fn root(point: &Path, patience: Duration) -> Root {
 }
 
 /// Connects to the relay of the mount on `point`. A mount of an open TCP port has none.
-pub(crate) async fn relay(point: &Path) -> Option<Revised<AdminClient>> {
+pub(crate) async fn relay(point: &Path) -> Option<AdminClient> {
     let mount = dfs_host::procfs::mounts::at(point).ok()??;
-    let version = PROTOCOL_VERSION.into();
-    let proving = sockets(&proving_relay_names(&mount.device, version));
-    let plain = sockets(&relay_names(&mount.device, version));
-    let proving = proving.into_iter().map(|name| (name, true));
-    for (name, proves) in proving.chain(plain.into_iter().map(|name| (name, false))) {
+    for name in sockets(&relay_names(&mount.device, PROTOCOL_VERSION.into())) {
         // Any process can bind any abstract socket name.
         if let Ok(mut stream) = UnixStream::connect(format!("\0{name}")).await
             && let Ok(peer) = stream.peer_cred()
             && (peer.uid() == 0 || Some(peer.uid()) == mount.user)
-            && (!proves || prove(&mut stream, point).await.is_ok())
+            && prove(&mut stream, point).await.is_ok()
         {
             let link = Link::other(stream, &point.to_string_lossy());
-            // These links have no handshake. Mounts of revision 0 have only the plain socket,
-            // and the other socket proves only revision 1. Callers must try each later call.
-            let (client, revision) = (AdminClient::over(link), proves.into());
-            return Some(Revised { client, revision });
+            return Some(AdminClient::over(link));
         }
     }
     None

@@ -6,10 +6,7 @@ use crate::{
     failure::Failure,
     minion::{OUTAGE_MAX, through_outage},
 };
-use dfs_proto::{
-    service::{Offsite, OffsiteChange, OffsiteDetails},
-    wire::TRASH_REVISION,
-};
+use dfs_proto::service::{Offsite, OffsiteChange, OffsiteDetails};
 
 /// Sends a change.
 pub(super) async fn change(
@@ -18,7 +15,6 @@ pub(super) async fn change(
 ) -> Result<Option<Offsite>, Failure> {
     let attempt = async || {
         let admin = Admin::of(master).await?;
-        admin.require_past().await?;
         ask!(
             admin,
             "off-site backups",
@@ -35,14 +31,13 @@ pub(super) async fn state(master: &args::Master) -> Result<Option<Offsite>, Fail
     change(master, OffsiteChange::Renew(0)).await
 }
 
-/// The options and the upkeep; `None` while a master runs an earlier release.
-pub(super) async fn details(master: &args::Master) -> Result<Option<OffsiteDetails>, Failure> {
+/// The options and the upkeep.
+pub(super) async fn details(master: &args::Master) -> Result<OffsiteDetails, Failure> {
     let attempt = async || {
         let admin = Admin::of(master).await?;
-        match admin.revised().revision {
-            TRASH_REVISION.. => ask!(admin, "off-site backups", offsite_details()).await,
-            _ => Ok(None),
-        }
+        ask!(admin, "off-site backups", offsite_details())
+            .await
+            .map(Option::unwrap_or_default)
     };
     through_outage(OUTAGE_MAX, attempt).await
 }

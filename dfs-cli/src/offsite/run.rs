@@ -73,12 +73,9 @@ fn unscheduled() -> Failure {
 }
 
 /// Whether the interval has passed since the last backup, complete or partial.
-fn is_due(state: &Offsite, details: Option<&OffsiteDetails>) -> bool {
+fn is_due(state: &Offsite, details: &OffsiteDetails) -> bool {
     let every = state.plan.every - EARLY_MAX.min(state.plan.every / 10);
-    let last = [
-        state.complete.map(|last| last.at),
-        details.and_then(|details| details.saved),
-    ];
+    let last = [state.complete.map(|last| last.at), details.saved];
     last.into_iter()
         .flatten()
         .all(|at| has_passed(every, at, SystemClock.wall()))
@@ -108,11 +105,7 @@ fn may_resume(state: &Offsite) -> bool {
 pub(super) async fn run(args: &args::OffsiteRun, out: &mut dyn Write) -> Result<(), Failure> {
     let (folder, key, master) = (private::folder()?, Key::chosen(None)?, &args.master);
     let (state, details) = (state(master).await?, masters::details(master).await?);
-    if args.if_due
-        && !state
-            .as_ref()
-            .is_some_and(|state| is_due(state, details.as_ref()))
-    {
+    if args.if_due && !state.as_ref().is_some_and(|state| is_due(state, &details)) {
         return Ok(());
     }
     state.ok_or_else(unscheduled)?;
@@ -132,29 +125,25 @@ pub(super) async fn run(args: &args::OffsiteRun, out: &mut dyn Write) -> Result<
             )));
         }
     };
-    let (is_recent, progress) = (details.is_some(), watch::Sender::default());
-    let earlier = OffsiteDetails {
-        pruned: state.checked.map(|(at, _)| at),
-        ..OffsiteDetails::default()
-    };
+    let progress = watch::Sender::default();
     let mut work = Work {
         master,
         state,
         run,
-        details: details.unwrap_or(earlier),
+        details,
         result: OffsiteResult::default(),
         faults: Vec::new(),
     };
     let ended = tokio::select! {
         ended = work.steps(key, &folder, progress.clone()) => ended,
-        () = renew(master, token, is_recent.then_some(&progress)) => Err(lost_claim()),
+        () = renew(master, token, &progress) => Err(lost_claim()),
     };
     work.note(ended, false);
-    report(work, is_recent, out).await
+    report(work, out).await
 }
 
-/// Ends the claim with the run's result, in a form that masters of an earlier release know unless it `is_recent`.
-async fn report(work: Work<'_>, is_recent: bool, out: &mut dyn Write) -> Result<(), Failure> {
+/// Ends the claim with the run's result.
+async fn report(work: Work<'_>, out: &mut dyn Write) -> Result<(), Failure> {
     let Work {
         master,
         run,
@@ -165,14 +154,7 @@ async fn report(work: Work<'_>, is_recent: bool, out: &mut dyn Write) -> Result<
     let kinds = Vec::from_iter(faults.iter().map(|fault| &*fault.kind));
     result.failure = (!kinds.is_empty()).then(|| kinds.join("; "));
     let complete = result.complete;
-    let end = match is_recent {
-        true => OffsiteChange::Finish(run.token, result),
-        false => OffsiteChange::End(
-            run.token,
-            complete.ok_or(result.failure.unwrap_or_default()),
-        ),
-    };
-    change(master, end).await?;
+    change(master, OffsiteChange::Finish(run.token, result)).await?;
     if let Some((bytes, files)) = complete {
         let (bytes, files) = (show_bytes(bytes), count(files, "file"));
         print(
@@ -192,16 +174,10 @@ async fn report(work: Work<'_>, is_recent: bool, out: &mut dyn Write) -> Result<
 }
 
 /// Renews the claim, and returns once the masters have ended it.
-async fn renew(
-    master: &args::Master,
-    token: u64,
-    progress: Option<&watch::Sender<OffsiteProgress>>,
-) {
+async fn renew(master: &args::Master, token: u64, progress: &watch::Sender<OffsiteProgress>) {
     loop {
         sleep(RUN_RENEWAL).await;
-        let renewal = progress.map_or(OffsiteChange::Renew(token), |progress| {
-            OffsiteChange::Advance(token, progress.borrow().clone())
-        });
+        let renewal = OffsiteChange::Advance(token, progress.borrow().clone());
         if change(master, renewal)
             .await
             .is_ok_and(|state| !has_run(state, token))

@@ -7,6 +7,7 @@ use crate::{
     place::Place,
     text::printable,
 };
+use dfs_proto::service::Fact;
 use dfs_proto::{
     block::Copies,
     id::InodeId,
@@ -116,8 +117,14 @@ impl Settings {
                 .iter()
                 .map(|(path, rule)| (Stored::of(path), *rule))
                 .collect(),
-            retention: ask!(admin, "the snapshots", snapshots()).await?.retention,
-            floor: ask!(admin, "the snapshots", snapshot_space()).await?.floor,
+            retention: admin
+                .fact(&[Fact::Snapshots], |all| all.snapshots)
+                .await?
+                .retention,
+            floor: admin
+                .fact(&[Fact::SnapshotSpace], |all| all.snapshot_space)
+                .await?
+                .floor,
         };
         // An empty path is one that the master could not find.
         settings.retain(|path| {

@@ -53,10 +53,9 @@ async fn excluded(master: &args::Master, path: &Path) -> Result<String, Failure>
     }
 }
 
-/// The cluster's options with the changes in `args`; `None` if its masters store none.
-async fn options(args: &args::OffsiteSchedule) -> Result<Option<OffsiteOptions>, Failure> {
-    let stored = details(&args.master).await?.map(|details| details.options);
-    let mut options = stored.clone().unwrap_or_default();
+/// The cluster's options with the changes in `args`.
+async fn options(args: &args::OffsiteSchedule) -> Result<OffsiteOptions, Failure> {
+    let mut options = details(&args.master).await?.options;
     if args.exclude.len() > EXCLUDED_MAX {
         return Err(Failure::Declined(format!(
             "at most {EXCLUDED_MAX} paths can be excluded; name a common parent"
@@ -70,11 +69,7 @@ async fn options(args: &args::OffsiteSchedule) -> Result<Option<OffsiteOptions>,
     }
     options.upload_max = args.limit_upload.unwrap_or(options.upload_max);
     options.is_append_only = args.append_only || options.is_append_only && !args.no_append_only;
-    if stored.is_none() && options != OffsiteOptions::default() {
-        let why = "a master is silent or runs an earlier release; upgrade all masters first";
-        return Err(Failure::Declined(why.to_owned()));
-    }
-    Ok(stored.and(Some(options)))
+    Ok(options)
 }
 
 /// Stores the options, and prints those that are set.
@@ -179,7 +174,7 @@ pub(super) async fn join(args: &args::OffsiteJoin, out: &mut dyn Write) -> Resul
 async fn schedule(
     args: &args::OffsiteSchedule,
     restic: &Restic,
-    (state, options): (Option<Offsite>, Option<OffsiteOptions>),
+    (state, options): (Option<Offsite>, OffsiteOptions),
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let (repository, earlier) = (restic.id().await?, state.as_ref().map(|state| &state.plan));
@@ -201,9 +196,7 @@ async fn schedule(
         })),
     )
     .await?;
-    if let Some(options) = options {
-        store(&args.master, options, out).await?;
-    }
+    store(&args.master, options, out).await?;
     install(&restic.key, &key::installed())
         .map_err(machine(format!("write {}", key::installed().display())))?;
     let kinds = keep

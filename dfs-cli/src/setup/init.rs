@@ -215,7 +215,7 @@ async fn set_copies(site: &mut Installation, copies: i64) -> Result<(), Failure>
             site.master.daemon.start().await?;
         }
         let group = Trust::at(site.master_socket()).await?.admin.group().await?;
-        if site.master.runs_unmanaged() || group.is_some_and(|group| group.masters.len() > 1) {
+        if site.master.runs_unmanaged() || group.masters.len() > 1 {
             return Err(Failure::Declined(format!(
                 "this file system runs already; change all its files with: sudo dfs policy set /mnt/dfs --copies {copies} --copies-min {}",
                 copies - 1

@@ -35,12 +35,8 @@ impl Invitation {
 }
 
 /// Whether the masters' settings are those of two servers and a witness.
-fn is_pair(group: Option<&GroupStatus>) -> bool {
-    let is = |key: &str, value: &str| {
-        group
-            .and_then(|group| group.settings.get(key))
-            .is_some_and(|set| set == value)
-    };
+fn is_pair(group: &GroupStatus) -> bool {
+    let is = |key: &str, value: &str| group.settings.get(key).is_some_and(|set| set == value);
     is("copies", "2") && is("copies-min", "1")
 }
 
@@ -64,13 +60,9 @@ pub(super) async fn invitations(
         return Ok(invitations);
     }
     let group = founder.trust.admin.group().await?;
-    let is_pair = is_pair(group.as_ref());
+    let is_pair = is_pair(&group);
     let machines = (MACHINES_WANTED - usize::from(is_pair)).saturating_sub(storing.len());
-    let missing = |wanted: usize| {
-        group
-            .as_ref()
-            .map_or(0, |group| wanted.saturating_sub(group.masters.len()))
-    };
+    let missing = |wanted: usize| wanted.saturating_sub(group.masters.len());
     let masters = match masters {
         Some(wanted) => missing(wanted.into()),
         // By default, only the machines that are invited anyway get masters, if they make a group.
@@ -106,7 +98,7 @@ pub(super) async fn next_steps(
     status: &Status,
     invitations: &[Invitation],
 ) -> Result<String, Failure> {
-    let is_pair = is_pair(founder.trust.admin.group().await?.as_ref());
+    let is_pair = is_pair(&founder.trust.admin.group().await?);
     let sudo = if geteuid().is_root() { "sudo " } else { "" };
     let is_open = status.security.notice().is_some();
     let mut lines = vec![match invitations {

@@ -313,10 +313,9 @@ async fn keep_held(
     });
     if slots.iter().any(Slot::is_pending) && !held.is_empty() {
         slots.retain(|slot| held.iter().all(|own| own.principal().role != slot.role));
-    } else if !held.is_empty()
-        && let Some(missing) =
-            rejoin::missing_roles(verify(&mut token.clone()).await?.0, token, held).await?
-    {
+    } else if !held.is_empty() {
+        let missing =
+            rejoin::missing_roles(verify(&mut token.clone()).await?.0, token, held).await?;
         slots.retain(|slot| missing.contains(&slot.role));
     }
     Ok(())

@@ -47,7 +47,7 @@ fn failed(why: impl ToString) -> Failure {
 
 /// The addresses of the masters that vote.
 async fn masters(trust: &Trust, leader: &str) -> Result<Vec<String>, Failure> {
-    let group = trust.admin.group().await?.unwrap_or_default().masters;
+    let group = trust.admin.group().await?.masters;
     let followers = group
         .into_iter()
         .filter(|one| one.role == MasterRole::Follower);
@@ -62,7 +62,6 @@ pub(crate) async fn run(args: &args::Kubernetes, out: &mut dyn Write) -> Result<
         return Err(Obstacle::NeedsRoot.into());
     }
     let trust = Trust::of(&args.master).await?;
-    trust.admin.require_machines()?;
     let status = trust.admin.status_again().await?;
     let leader = master_address(
         &status,

@@ -10,10 +10,7 @@ use crate::{
 use dfs_proto::{
     id::MinionId,
     service::{Links, LocatorClient, TrustClient},
-    wire::{
-        Address, Client, DialError, Dialed, Greeting, Keyring, LINKS_REVISION, Revised,
-        ServiceKind, dial_as, within,
-    },
+    wire::{Address, Client, DialError, Dialed, Greeting, Keyring, ServiceKind, dial_as, within},
 };
 use dfs_trust::{Credentials, IdentityId, Role};
 use futures::{
@@ -124,14 +121,10 @@ pub(super) async fn unless_missing<T>(
     }
 }
 
-/// Asks the leader, whose entry begins with the address that has answered. An earlier build names no link.
+/// Asks the leader, whose entry begins with the address that has answered.
 pub(super) async fn ask(keyring: &Keyring, masters: &[String]) -> Result<Links, String> {
     let (address, dialed) = dial_any(keyring, masters, ServiceKind::Trust, None).await?;
-    let Revised { client, revision } = Revised::<TrustClient>::over(dialed.link);
-    if revision < LINKS_REVISION {
-        return Ok(Links::default());
-    }
-    let answer = client.links(soon()).await;
+    let answer = TrustClient::over(dialed.link).links(soon()).await;
     let mut links = answer
         .map_err(|error| error.to_string())?
         .map_err(|error| error.to_string())?;

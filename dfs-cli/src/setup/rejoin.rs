@@ -7,11 +7,7 @@ use crate::{failure::Failure, trust::link::soon};
 use dfs_host::settings::paths;
 use dfs_proto::wire::Client;
 use dfs_proto::wire::{Greeting, Keyring, ServiceKind, dial_as};
-use dfs_proto::{
-    error::FsError,
-    service::JoinClient,
-    wire::{Dialed, MACHINES_REVISION, Revised},
-};
+use dfs_proto::{error::FsError, service::JoinClient, wire::Dialed};
 use dfs_trust::{Credentials, Role, Token};
 
 /// The identities in these slots that the cluster accepts. A master's must also be in the group.
@@ -39,25 +35,22 @@ pub(super) async fn held(slots: &[Slot], token: &Token) -> Vec<Credentials> {
     held
 }
 
-/// The roles that the token would add or change; `None` if the master is too old to say.
+/// The roles that the token would add or change.
 pub(super) async fn missing_roles(
     master: Dialed,
     token: &Token,
     held: &[Credentials],
-) -> Result<Option<Vec<Role>>, Failure> {
-    let Revised { client, revision } = Revised::<JoinClient>::over(master.link);
-    if revision < MACHINES_REVISION {
-        return Ok(None);
-    }
+) -> Result<Vec<Role>, Failure> {
+    let client = JoinClient::over(master.link);
     let held = held.iter().map(|own| own.principal().id).collect();
     let answer = client
         .missing_roles(soon(), token.secret.clone(), super::own_name(), held)
         .await;
     match answer.map_err(|error| Failure::NotJoined(format!("{error}; repeat the command")))? {
-        Ok(roles) => Ok(Some(roles)),
+        Ok(roles) => Ok(roles),
         Err(FsError::Denied(_)) => {
             eprintln!("dfs: the token is used or has expired, so it adds no role");
-            Ok(Some(Vec::new()))
+            Ok(Vec::new())
         }
         Err(error) => Err(Failure::NotJoined(error.to_string())),
     }

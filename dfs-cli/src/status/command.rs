@@ -90,7 +90,7 @@ async fn settle(admin: &Admin, masters: usize, minions: usize) -> Result<String,
     loop {
         poll.tick().await;
         let mut condition = admin.condition(false).await?;
-        let voters = admin.group().await?.map_or(1, |group| group.voters().0);
+        let voters = admin.group().await?.voters().0;
         check_reach(admin, &mut condition).await;
         let Condition { status, fleet, .. } = condition;
         let (health, sentence) = health(&status, &fleet);

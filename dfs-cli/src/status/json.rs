@@ -73,7 +73,7 @@ pub(crate) fn render(
     format!("{value:#}")
 }
 
-/// The masters as an array; empty for a build that predates groups.
+/// The masters as an array.
 pub(crate) fn masters(group: &GroupStatus) -> Value {
     let masters = group.masters.iter().map(|one| {
         json!({

@@ -6,11 +6,14 @@ use super::{
     terminal::{Input, Terminal},
 };
 use crate::{
-    admin::{Admin, ask},
+    admin::Admin,
     args,
     failure::{Failure, machine},
 };
-use dfs_proto::activity::Overview;
+use dfs_proto::{
+    activity::Overview,
+    service::{Fact, Facts},
+};
 use futures::{Stream, StreamExt, stream};
 use std::{io::Write, num::NonZeroUsize, pin::pin};
 use tokio::time::sleep;
@@ -33,11 +36,13 @@ pub(crate) async fn run(args: &args::Top, out: &mut dyn Write) -> Result<(), Fai
 }
 
 async fn overview(admin: &Admin) -> Update {
-    let mut overview = ask!(admin, "the activity", activity()).await?;
-    if admin.may_name_users() {
-        overview.users = ask!(admin, "the activity", users()).await?;
-    }
-    Ok(overview)
+    let overview = |all: Facts| {
+        Some(Overview {
+            users: all.users?,
+            ..all.activity?
+        })
+    };
+    admin.fact(&[Fact::Activity, Fact::Users], overview).await
 }
 
 /// Asks the master, over a new link if the old one has failed.

@@ -125,8 +125,8 @@ async fn renew(
     let call = trust.renewing(trust.client.renew_authority(soon(), step));
     let renewal = trust.call("authority", call).await?;
     if step == RenewalStep::Force {
-        match group {
-            Some(group) if group.masters.len() > 1 => eprintln!(
+        match group.masters.len() {
+            2.. => eprintln!(
                 "The masters' keys are STILL VALID. If a master's disk was stolen or copied, run \
                  `sudo dfs revoke` with the name of its machine."
             ),

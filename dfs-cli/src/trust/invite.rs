@@ -29,9 +29,6 @@ pub(crate) async fn run(args: &args::Invite, out: &mut dyn Write) -> Result<(), 
     }
     let trust = Trust::of(&args.master).await?;
     let is_stored = args.machines.is_some() || args.lifetime.is_some();
-    if is_stored || args.cancel {
-        trust.admin.require_machines()?;
-    }
     if args.cancel {
         trust
             .call("invite", trust.client.cancel_invites(after_marking()))
@@ -56,13 +53,7 @@ pub(crate) async fn run(args: &args::Invite, out: &mut dyn Write) -> Result<(), 
     );
     let token = if is_stored {
         // The token must outlast its first master.
-        let followers = trust
-            .admin
-            .group()
-            .await?
-            .unwrap_or_default()
-            .masters
-            .into_iter();
+        let followers = trust.admin.group().await?.masters.into_iter();
         invite.addresses.extend(
             followers
                 .filter(|one| one.role == MasterRole::Follower)

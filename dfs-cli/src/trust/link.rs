@@ -42,7 +42,7 @@ fn direct(admin: Admin) -> Result<Admin, Failure> {
 /// Refuses a frozen or dead mount, because its root may be any subtree.
 async fn require_answer(point: &Path) -> Result<(), Failure> {
     if let Some(mount) = mounts::relay::relay(point).await
-        && let Ok(Ok(_)) = mount.client.find(within(DIAL_TIMEOUT), "/".into()).await
+        && let Ok(Ok(_)) = mount.find(within(DIAL_TIMEOUT), "/".into()).await
     {
         return Ok(());
     }
@@ -90,7 +90,7 @@ impl Trust {
     /// Names the leader's machine if a call needs its socket, and this link is another one.
     pub(crate) async fn require_socket(&self) -> Result<(), Failure> {
         if !matches!(self.admin.address, Address::Unix(_))
-            && let Some(group) = self.admin.group().await?
+            && let group = self.admin.group().await?
             && let Some(leader) = group.leader().filter(|_| group.masters.len() > 1)
         {
             return Err(Obstacle::LeaderElsewhere(printable(leader.machine.as_bytes())).into());

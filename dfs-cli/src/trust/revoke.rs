@@ -20,7 +20,7 @@ pub(crate) async fn run(args: &args::Revoke, out: &mut dyn Write) -> Result<(), 
     let trust = Trust::of(&args.master).await?;
     let all = trust.identities().await?;
     let group = trust.admin.group().await?;
-    let members = group.iter().flat_map(|group| &group.masters);
+    let members = group.masters.iter();
     let members: Vec<_> = members.filter_map(|one| one.identity).collect();
     let is_named = |one: &IdentityStatus| {
         let mut names = args.names.iter();

@@ -8,7 +8,7 @@ use nix::{
     errno::Errno,
     unistd::{AccessFlags, access, geteuid},
 };
-use std::{env, fs, path::Path};
+use std::{env, path::Path};
 
 /// Checks that this user can run the cluster and mount it at `dir`.
 pub(super) fn check(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
@@ -37,19 +37,9 @@ pub(super) fn check_data(cluster: &Cluster) -> Result<(), Failure> {
     let obstacle = match cluster.owner() {
         None if !entries(data)?.is_empty() => Obstacle::NotACluster(shell_word(data)),
         Some(owner) if owner != geteuid().as_raw() => Obstacle::OtherOwner(data.clone()),
-        Some(_) if has_open_ports(cluster) && cluster.runs() => {
-            Obstacle::OpenPorts(cluster.as_arguments())
-        }
         _ => return Ok(()),
     };
     Err(obstacle.into())
-}
-
-/// Whether the last start was by release 0.1.0, which used TCP without TLS.
-fn has_open_ports(cluster: &Cluster) -> bool {
-    let addresses = fs::read_to_string(cluster.data.join("master/address")).unwrap_or_default();
-    let has_port = addresses.lines().any(|line| !line.starts_with("unix:"));
-    has_port && !cluster.data.join("identity").exists()
 }
 
 fn check_mount_point(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {

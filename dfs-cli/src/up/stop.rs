@@ -136,15 +136,13 @@ fn is_error(line: &str) -> bool {
 async fn detach_remaining(cluster: &Cluster) -> Result<(), Failure> {
     for mount in mounts::table()?.into_iter().rev() {
         let is_ours = find::of_mount(&mount).as_ref() == Some(cluster);
-        // A mount of release 0.1.0 names a port instead of the cluster's socket.
-        let is_at_dir = mount.master.is_some() && cluster.dir().as_ref() == Some(&mount.point);
         let is_on_top = || find::mount_at(&mount.point).as_ref() == Some(&mount);
-        if !((is_ours || is_at_dir) && is_on_top()) {
+        if !(is_ours && is_on_top()) {
             continue;
         }
         if matches!(mounts::ask(&mount).await, State::Dead) {
             umount::detach(&mount.point, true).await?;
-        } else if is_ours {
+        } else {
             let args = args::Umount {
                 dir: mount.point,
                 lazy: false,

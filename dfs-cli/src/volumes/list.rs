@@ -20,7 +20,7 @@ pub(super) async fn fetch(admin: &Admin) -> Result<Vec<VolumeStatus>, Failure> {
     let facts = admin
         .facts(Wanted::only(&[Fact::Volumes]), PAGE_TIMEOUT)
         .await?;
-    facts.and_then(|facts| facts.volumes).ok_or_else(|| {
+    facts.volumes.ok_or_else(|| {
         Failure::Declined("the masters do not list the volumes: run this with sudo, and upgrade all masters first".to_owned())
     })
 }

@@ -13,20 +13,14 @@ use dfs_proto::{id::InodeId, service::Holders, wire::within};
 /// The most hosts or processes in a sentence.
 const LISTED_MAX: usize = 10;
 
-/// Returns no holders for an earlier master or relay. It must be the link's last call.
+/// Returns no holders for a file that this user may not read.
 pub(super) async fn find(admin: &Admin, place: &Place, inode: InodeId) -> Result<Holders, Failure> {
-    if !admin.may_name_users() {
-        return Ok(Holders::default());
-    }
     let asked = ask!(admin, "the holders", holders(inode, true), SCAN_TIMEOUT);
     let mut found = if_offered(asked.await)?.unwrap_or_default();
     // The mount may have another identity than this command.
     if let (Some(point), None) = (&place.mounted, &admin.relayed)
         && let Root::Found(mount, root, _) = relay::root(point, PAGE_TIMEOUT).await
-        && let Ok(Ok(own)) = mount
-            .client
-            .holders(within(PAGE_TIMEOUT), root.inode, false)
-            .await
+        && let Ok(Ok(own)) = mount.holders(within(PAGE_TIMEOUT), root.inode, false).await
     {
         found.is_read_only = own.is_read_only;
     }

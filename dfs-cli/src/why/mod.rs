@@ -4,7 +4,7 @@ mod facts;
 mod holders;
 
 use crate::{
-    admin::{Admin, PAGE_TIMEOUT, ask, if_offered},
+    admin::{Admin, PAGE_TIMEOUT, ask},
     args,
     failure::{Failure, machine},
     mounts,
@@ -55,16 +55,10 @@ async fn foreign_volumes(admin: &Admin, quotas: &[QuotaStatus]) -> Result<Vec<St
     if quotas.is_empty() {
         return Ok(Vec::new());
     }
-    let facts = if_offered(
-        admin
-            .facts(Wanted::only(&[Fact::Volumes]), PAGE_TIMEOUT)
-            .await,
-    )?;
-    let volumes = facts
-        .flatten()
-        .and_then(|facts| facts.volumes)
-        .into_iter()
-        .flatten();
+    let facts = admin
+        .facts(Wanted::only(&[Fact::Volumes]), PAGE_TIMEOUT)
+        .await?;
+    let volumes = facts.volumes.into_iter().flatten();
     let above = volumes.filter(|one| quotas.iter().any(|quota| quota.directory == one.directory));
     let owners = above
         .filter_map(|one| one.owner)

@@ -46,12 +46,6 @@ pub struct CacheGrant<'a> {
 }
 
 impl Dfs {
-    /// The released name of [`Dfs::cache_grant`].
-    #[deprecated(note = "use `cache_grant`")]
-    pub fn vouch(&self) -> CacheGrant<'_> {
-        self.cache_grant()
-    }
-
     /// Blocks recalls while the caller hands out cacheable data.
     pub fn cache_grant(&self) -> CacheGrant<'_> {
         CacheGrant {

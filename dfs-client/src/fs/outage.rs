@@ -19,12 +19,6 @@ const SPACES_MAX: usize = 64;
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 
 impl Dfs {
-    /// Whether the master replies to a non-blocking request within this time.
-    pub async fn is_heard(&self, within: Duration) -> bool {
-        let asked = self.core.master.statfs(InodeId::ROOT, within).await;
-        asked.is_some()
-    }
-
     /// Whether the lease has expired, and the master seems unreachable. Never waits.
     pub fn is_cut_off(&self) -> bool {
         self.core.master.is_silent()

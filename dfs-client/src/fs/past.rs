@@ -7,11 +7,6 @@ use dfs_proto::{
 };
 
 impl Dfs {
-    /// Whether the leader is known to run a release that cannot show snapshots.
-    pub async fn lacks_past(&self) -> bool {
-        self.core.master.lacks_past().await
-    }
-
     /// Asks about a path in a snapshot.
     pub async fn past(&self, request: &PastRequest) -> Result<PastAnswer, Error> {
         self.core.master.past(request).await

@@ -6,7 +6,7 @@ use crate::{
 };
 use dfs_proto::{change::Change, id::InodeId, session::LockWish};
 
-/// A part ends with the file that reaches this count. Masters before revision 12 grant no more locks.
+/// A part ends with the file that reaches this count.
 const PART_LOCKS: usize = 16_384;
 
 pub(super) async fn send(

@@ -1,7 +1,7 @@
 //! The successor's side of a handover or crash: continues the session in a journal.
 
 use super::{Dfs, reset};
-use crate::outbox::{Base, Places, Unlocked, Unsent, legacy};
+use crate::outbox::{Base, Places, Unlocked, Unsent};
 use crate::write::Dirty;
 use crate::{
     cache_holder::CacheHolder,
@@ -152,21 +152,7 @@ impl Inheritance {
                     unless,
                     refuses_name,
                 } => all.losses.push((inode, unless, refuses_name)),
-                Record::Deferred {
-                    number,
-                    subject,
-                    replaced,
-                    deferred,
-                    content,
-                    ..
-                } => {
-                    let mut entry =
-                        legacy::entry(deferred.change, deferred.time, subject, replaced);
-                    (entry.origin, entry.step.number) = (all.session.id, number);
-                    entry.segments.extend(content.map(|(bytes, _)| (0, bytes)));
-                    all.entries.insert((all.session.id, number), entry);
-                }
-                Record::Batch { .. } => {}
+                Record::RetiredChange | Record::RetiredBatch => {}
                 Record::SetAside(folder) => all.folders.push(folder),
                 Record::Unrecorded => return Err(HandoverError::Unsent),
             }

@@ -40,8 +40,7 @@ use dfs_proto::{
     time::Timestamp,
     view::View,
     wire::{
-        BRIEF_REVISION, DialError, Keyring, Masters, Pool, PoolSettings, Renewer, Revised,
-        unless_silent, within,
+        DialError, Keyring, Masters, Pool, PoolSettings, Renewer, Revised, unless_silent, within,
     },
 };
 use parking_lot::{Mutex, RwLock};
@@ -86,11 +85,14 @@ const REPORT_MAX: Duration = Duration::from_secs(5);
 /// The first and the maximum pause between attempts.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
 
+/// A link to a master.
+type MasterLink = Revised<MasterClient>;
+
 /// The connection to the current master.
 pub(crate) struct Master {
     pub(crate) lease: Arc<Lease>,
     pub(crate) activity: Mutex<Option<Weak<dyn ActivitySource>>>,
-    pool: Pool<Revised<MasterClient>>,
+    pool: Pool<MasterLink>,
     masters: Masters,
     distance: distance::Distance,
     settings: Arc<Settings>,
@@ -260,16 +262,11 @@ impl Master {
             purpose: self.settings.purpose.clone(),
         };
         let sent = self.clock.monotonic();
-        let open = |Revised { client, revision }: Revised<MasterClient>, context| {
+        let open = |link: MasterLink, context| {
             let hello = hello.clone();
-            async move {
-                Ok(client
-                    .open_session(context, hello)
-                    .await?
-                    .map(|grant| (grant, revision)))
-            }
+            async move { link.open_session(context, hello).await }
         };
-        let (grant, revision) = self.until_answered("a new session", None, open).await?;
+        let grant = self.until_answered("a new session", None, open).await?;
         let ours = *self.filesystem.get_or_init(|| grant.filesystem);
         if ours != grant.filesystem {
             let theirs = grant.filesystem;
@@ -287,9 +284,8 @@ impl Master {
             tickets: Tickets::new(grant.session, 1),
             synced: AtomicU64::new(0),
             has_outbox: AtomicBool::new(false),
-            can_lose_locks: AtomicBool::new(false),
             has_short_leases: AtomicBool::new(false),
-            is_brief: revision >= BRIEF_REVISION && self.is_brief.load(Ordering::Relaxed),
+            is_brief: self.is_brief.load(Ordering::Relaxed),
             confirmed_epoch: AtomicU64::new(0),
         });
         Box::pin(self.learn_squash(&session)).await?;
@@ -321,7 +317,7 @@ impl Master {
     /// Reports that all writes before event `number` are committed. If the report is lost, the
     /// later acknowledgement of the event implies it.
     pub(crate) async fn committed(&self, session: &Session, number: u64) -> bool {
-        let Ok((target, Revised { client, .. })) = self.dial(Lane::Requests).await else {
+        let Ok((target, client)) = self.dial(Lane::Requests).await else {
             return false;
         };
         let reply = client.committed(within(REPORT_MAX), session.id, number);
@@ -370,8 +366,8 @@ impl Master {
                 self.follow_for(what, about.as_slice()).await?;
             }
             let (id, round) = (session.id, self.backlog.fenced());
-            let send = |link: Revised<MasterClient>, context| {
-                let query = ask(link.client.clone(), context, id);
+            let send = |link: MasterLink, context| {
+                let query = ask(MasterClient::clone(&link), context, id);
                 self.checked(&session, (link, context), query)
             };
             let deliveries = self.backlog.deliveries();
@@ -435,7 +431,7 @@ impl Master {
         wish: LockWish,
     ) -> Result<bool, Error> {
         let id = session.id;
-        let wait = |Revised { client, .. }: Revised<MasterClient>, context| async move {
+        let wait = |client: MasterLink, context| async move {
             client.await_lock(context, id, inode, wish).await
         };
         let waited = self.until_answered("a lock", Some(session), wait).await;
@@ -483,7 +479,7 @@ impl Master {
         send: F,
     ) -> Result<T, Error>
     where
-        F: Fn(Revised<MasterClient>, Context) -> Answer,
+        F: Fn(MasterLink, Context) -> Answer,
         Answer: Future<Output = Result<Result<T, FsError>, RpcError>>,
     {
         let mut timeout = self.settings.operation_timeout;
@@ -519,7 +515,7 @@ impl Master {
 
     async fn attempt<T, F, Answer>(&self, left: Duration, send: &F) -> Verdict<T>
     where
-        F: Fn(Revised<MasterClient>, Context) -> Answer,
+        F: Fn(MasterLink, Context) -> Answer,
         Answer: Future<Output = Result<Result<T, FsError>, RpcError>>,
     {
         let (target, client) = match self.dial(Lane::Requests).await {

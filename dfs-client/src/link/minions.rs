@@ -19,9 +19,7 @@ use super::{
 use crate::settings::Settings;
 use dfs_host::clock::Clock;
 use dfs_proto::wire::Client;
-use dfs_proto::wire::{
-    Greeting, MACHINES_REVISION, Revised, SHARING_REVISION, ServiceKind, dial_as,
-};
+use dfs_proto::wire::{Greeting, ServiceKind, dial_as};
 use dfs_proto::{
     block::BlockPlace,
     error::BlockError,
@@ -30,7 +28,6 @@ use dfs_proto::{
     service::{Append, Appended, BlockBytes, MinionClient},
     wire::{Address, DialError, Keyring, Pool, PoolSettings, unless_silent, within},
 };
-use futures::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
 pub(crate) use reads::Patience;
 pub(crate) use stalls::STALL_MIN;
@@ -150,7 +147,7 @@ fn medians(
 
 /// The minions of the cluster.
 pub(crate) struct Minions {
-    pool: Pool<Revised<MinionClient>>,
+    pool: Pool<MinionClient>,
     clock: Arc<dyn Clock>,
     /// Current waits, for diagnostics.
     waits: Waits,
@@ -266,9 +263,11 @@ impl Minions {
         let dialed = dial_as(self.pool.keyring(), &address, &greeting, patience)
             .await
             .ok()?;
-        let link = Some(Revised::<MinionClient>::over(dialed.link))
-            .filter(|link| link.revision >= MACHINES_REVISION)?;
-        link.client.master(within(patience)).await.ok()?.ok()?
+        MinionClient::over(dialed.link)
+            .master(within(patience))
+            .await
+            .ok()?
+            .ok()?
     }
 
     /// Returns the minions that failed recently or are ejected.
@@ -350,7 +349,7 @@ impl Minions {
         let key = append.block.0;
         let what = (APPEND, timeout);
         let appending = self.call(head, Some(key), what, |link, context| async move {
-            let mut reply = pin!(link.client.append(context, append));
+            let mut reply = pin!(link.append(context, append));
             let first = futures::poll!(&mut reply);
             drop(turn);
             match first {
@@ -380,7 +379,7 @@ impl Minions {
         let what = ("a sync", timeout);
         let began = self.clock.monotonic();
         let sync = self.call(minion, None, what, |link, context| async move {
-            link.client.sync(context, capability, block, end).await
+            link.sync(context, capability, block, end).await
         });
         sync.await?;
         self.record(minion, Signal::Sync, began);
@@ -402,17 +401,16 @@ impl Minions {
         let what = ("a read", timeout);
         let began = self.clock.monotonic();
         let fetching = self.fetching(bytes);
-        let read = self.call(minion, Some(key), what, |link, context| async move {
-            let Revised { client, revision } = link;
-            if ranges.len() > 1 && revision >= SHARING_REVISION {
-                let read = client.read_ranges(context, capability.clone(), block, ranges.to_vec());
-                return read.await;
-            }
-            let read = |&(start, end)| client.read(context, capability.clone(), block, start, end);
-            Ok(try_join_all(ranges.iter().map(read))
-                .await?
-                .into_iter()
-                .collect())
+        let read = self.call(minion, Some(key), what, |client, context| async move {
+            let &[(start, end)] = ranges else {
+                return client
+                    .read_ranges(context, capability.clone(), block, ranges.to_vec())
+                    .await;
+            };
+            let read = client
+                .read(context, capability.clone(), block, start, end)
+                .await?;
+            Ok(read.map(|read| vec![read]))
         });
         let read = read.await?;
         fetching.have_arrived();
@@ -437,7 +435,7 @@ impl Minions {
         call: F,
     ) -> Result<T, MinionFailure>
     where
-        F: FnOnce(Revised<MinionClient>, Context) -> Answer,
+        F: FnOnce(MinionClient, Context) -> Answer,
         Answer: Future<Output = Result<Result<T, BlockError>, RpcError>>,
     {
         let fail = |failure| MinionFailure { minion, failure };

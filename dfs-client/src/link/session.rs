@@ -24,8 +24,6 @@ pub(crate) struct Session {
     pub(crate) tickets: Tickets,
     /// The master accepts the session's late changes, so the session may defer changes.
     pub(crate) has_outbox: AtomicBool,
-    /// The master takes the locks of single files from the session, instead of ending it.
-    pub(super) can_lose_locks: AtomicBool,
     /// How far the master's log was known to be synced when the session ended.
     pub(super) synced: AtomicU64,
     /// Whether the session renews its caches for the short term of a group of masters.

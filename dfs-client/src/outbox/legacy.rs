@@ -1,7 +1,6 @@
 //! Reads the unsent changes of commit a0225a8. They have no stamps, so their writer receives them.
 
 use super::entry::{Base, Entry, Places, Unsent};
-use crate::record::Seen;
 use bytes::Bytes;
 use dfs_proto::{
     change::Change,
@@ -16,6 +15,18 @@ use std::collections::BTreeMap;
 
 /// The first bytes of such a file.
 pub(super) const MAGIC: &[u8] = b"dfs-unsent-1\n";
+
+/// An inode as a change found it.
+#[derive(Clone, Copy, Deserialize)]
+struct Seen {
+    inode: InodeId,
+    version: u64,
+    _truncations: u32,
+    _mode: u16,
+    uid: u32,
+    gid: u32,
+    _is_removed: bool,
+}
 
 #[derive(Deserialize)]
 enum Action {
@@ -32,12 +43,7 @@ struct Saved {
 }
 
 /// The entry of a deferred change.
-pub(crate) fn entry(
-    change: Change,
-    time: Timestamp,
-    subject: Seen,
-    replaced: Option<Seen>,
-) -> Entry {
+fn entry(change: Change, time: Timestamp, subject: Seen, replaced: Option<Seen>) -> Entry {
     let is_new = matches!(change, Change::Make { .. });
     let found = [subject].into_iter().filter(|_| !is_new).chain(replaced);
     let found = found.map(|seen| Stamp::of_content(seen.inode, Some(seen.version)));

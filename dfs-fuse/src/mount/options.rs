@@ -27,7 +27,7 @@ pub(crate) struct MountOptions {
     pub(crate) plain_source: bool,
     /// The mount shows one snapshot.
     pub(crate) is_past: bool,
-    /// The mount shows a subdirectory, so no earlier release may continue it.
+    /// The mount shows a subdirectory.
     has_subdir: bool,
     /// Watchers get events for the changes of other mounts.
     pub(crate) notify: bool,

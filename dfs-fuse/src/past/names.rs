@@ -54,7 +54,7 @@ impl Past {
         is_shown: bool,
     ) -> Result<Result<Attr, Option<Attr>>, Error> {
         let real = absence(self.dfs.lookup(parent, name).await)?;
-        if real.is_some() || !is_shown || self.dfs.lacks_past().await {
+        if real.is_some() || !is_shown {
             return Ok(Err(real));
         }
         let (above, acls) = (self.dfs.getattr(parent).await?, Default::default());

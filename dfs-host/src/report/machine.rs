@@ -5,10 +5,10 @@ use dfs_proto::service::{MachineStatus, MasterRole, MountState, MountStatus};
 use dfs_trust::Role;
 use std::collections::BTreeSet;
 
-/// The build, which old mounts do not report.
+/// The build, which is unknown until the mount has reported.
 pub fn mount_build(one: &MountStatus) -> &str {
     let build = Some(&*one.health.build).filter(|build| !build.is_empty());
-    build.unwrap_or("0.2.0 or earlier")
+    build.unwrap_or("unknown")
 }
 
 /// The builds of a machine's serving mounts.

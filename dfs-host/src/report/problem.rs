@@ -475,6 +475,10 @@ problems! {
         format!("The mount {point} on {host} holds changes that it cannot send."),
         "Keep that machine running, and see `sudo dfs mounts` there. Its mount's log names the obstacle, such as a lack of space or a broken link.",
     ).about_mount(&host, &point);
+    MountTooOld MOUNT_TOO_OLD "mount_too_old" { host: String, point: String } => say(
+        format!("The mount {point} on {host} {}.", dfs_proto::wire::too_old()),
+        format!("Run `sudo umount {}` on {host}, install this build, and mount it again.", shell_word(&point)),
+    ).about_mount(&host, &point);
     MountOutdated MOUNT_OUTDATED "mount_outdated" { host: String, point: String, build: String } => say(
         format!("The mount {point} on {host} runs another build than the leader: {build}."),
         format!("Install the same build on all machines, then run `sudo dfs reload {}` on {host}.", shell_word(&point)),

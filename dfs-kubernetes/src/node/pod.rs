@@ -52,10 +52,6 @@ async fn arrive(settings: &Settings, turn: &Turn, filesystem: &str) -> Result<bo
         sleep(RETRY).await;
     }
     let stands_by = turn.holder()?.is_some();
-    if !stands_by {
-        // Kubernetes stops such a predecessor only for a ready pod.
-        probe::ready();
-    }
     while !turn.try_wish()? || !turn.try_take(filesystem)? {
         sleep(HURRIED).await;
     }

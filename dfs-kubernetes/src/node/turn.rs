@@ -43,7 +43,7 @@ impl Turn {
         Ok(self.wish.unlock().map(|()| true)?)
     }
 
-    /// The file system of the serving pod. A pod of 0.2.0 names none, and heeds no wish.
+    /// The file system of the serving pod. There is none between two turns.
     pub(super) fn holder(&self) -> Result<Option<String>, Error> {
         let (mut lock, mut filesystem) = (&self.lock, String::new());
         lock.rewind()?;

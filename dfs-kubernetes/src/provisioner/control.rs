@@ -99,7 +99,7 @@ async fn lock(directories: &Directories, events: &Recorder) -> Result<Arc<OpenFi
         let why = format!(
             "the provisioner {} acts instead. If it belongs to another Kubernetes cluster, install this \
              driver with its own --name and --below",
-            holder.map_or("of an older build".into(), |name| String::from_utf8_lossy(
+            holder.map_or("without a name".into(), |name| String::from_utf8_lossy(
                 &name
             )
             .into_owned())

@@ -13,11 +13,12 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
     service::{
-        AdminClient, Asker, Retention, Subject, UndoRefusal, UndoRequest, UndoScope, UndoState,
+        AdminClient, Asker, Fact, Facts, Retention, Subject, UndoRefusal, UndoRequest, UndoScope,
+        UndoState, Wanted,
     },
     time::Timestamp,
     view::Limits,
-    wire::{PAST_REVISION, Revised, within},
+    wire::within,
 };
 use futures::future::try_join_all;
 use std::{
@@ -52,12 +53,16 @@ pub(super) struct Directories {
     pub(super) snapshot: Mutex<Option<Instant>>,
 }
 
+async fn facts(admin: &AdminClient, fact: Fact) -> Result<Facts, Error> {
+    let wanted = Wanted {
+        is_command: Some(()),
+        ..Wanted::only(&[fact])
+    };
+    Ok(admin.facts(within(TIMEOUT), wanted).await??)
+}
+
 impl Directories {
     async fn admin(&self) -> Result<AdminClient, Error> {
-        Ok(self.revised().await?.client)
-    }
-
-    async fn revised(&self) -> Result<Revised<AdminClient>, Error> {
         cluster::leader(self.dfs.masters(), self.dfs.keyring()).await
     }
 
@@ -131,7 +136,12 @@ impl Directories {
                 self.dfs.lookup(InodeId::ROOT, name).await?.inode,
             );
             if let Some(wanted) = terms.directory.copies {
-                let copies = admin.status(within(TIMEOUT)).await??.policy_for(wanted);
+                let facts = facts(&admin, Fact::Condition).await?;
+                let copies = facts
+                    .condition
+                    .ok_or(FsError::NotPermitted)?
+                    .status
+                    .policy_for(wanted);
                 admin
                     .set_policy(within(TIMEOUT), directory, Some(copies))
                     .await??;
@@ -173,13 +183,7 @@ impl Directories {
         at: Timestamp,
         new_name: Option<Name>,
     ) -> Result<UndoState, Error> {
-        let (
-            Revised {
-                client: admin,
-                revision,
-            },
-            is_dry,
-        ) = (self.revised().await?, new_name.is_none());
+        let (admin, is_dry) = (self.admin().await?, new_name.is_none());
         let subject = Subject {
             directory: InodeId::ROOT,
             name: Some(name),
@@ -193,7 +197,7 @@ impl Directories {
         };
         loop {
             let (context, asker) = (within(TIMEOUT), Asker::privileged());
-            let answer = match is_dry || revision < PAST_REVISION {
+            let answer = match is_dry {
                 true => {
                     admin
                         .undo_as(context, asker, request.clone(), is_dry)
@@ -255,7 +259,11 @@ impl Directories {
         if last.is_none_or(|last| last < asked) {
             sleep_until(last.map_or(asked, |last| last + SNAPSHOT_INTERVAL)).await;
             let (admin, began) = (self.admin().await?, Instant::now());
-            if admin.snapshots(within(TIMEOUT)).await??.retention != Retention::NONE {
+            if facts(&admin, Fact::Snapshots)
+                .await?
+                .snapshots
+                .is_some_and(|all| all.retention != Retention::NONE)
+            {
                 admin.take_snapshot(within(TIMEOUT)).await??;
             }
             *last = Some(began);

@@ -54,7 +54,7 @@ impl ConsensusService {
     fn called(
         &self,
         mut theirs: MemberState,
-        peer_report: Option<PeerReport>,
+        peer_report: PeerReport,
         dialed: String,
     ) -> Result<(), FsError> {
         if let Caller::Certified { principal, .. } = self.caller {
@@ -155,14 +155,11 @@ impl Consensus for ConsensusService {
     async fn exchange(
         self,
         _: Context,
-        own: Option<MemberState>,
-        dialed: String,
+        _: Option<MemberState>,
+        _: String,
     ) -> Result<MemberState, FsError> {
         self.check()?;
-        match own {
-            Some(theirs) => self.called(theirs, None, dialed)?,
-            None => *self.member.awaited_at.lock() = Some(self.member.now()),
-        }
+        *self.member.awaited_at.lock() = Some(self.member.now());
         Ok(self.member.state())
     }
 
@@ -175,7 +172,7 @@ impl Consensus for ConsensusService {
         _padding: Payload,
     ) -> Result<(MemberState, PeerReport), FsError> {
         self.check()?;
-        self.called(theirs, Some(peer_report), dialed)?;
+        self.called(theirs, peer_report, dialed)?;
         // The reply stays small, so that a failure shows the direction in which large packets are lost.
         let own = MemberState {
             digests: Default::default(),

@@ -1,6 +1,5 @@
 //! Authorizes each call, confines limited clients, and admits and revokes machines.
 
-mod audited;
 mod calls;
 mod confine;
 mod confirmed;

@@ -10,9 +10,6 @@ use dfs_proto::{
 use dfs_trust::{IdentityId, Principal, Role, Secret, Token};
 use std::time::Duration;
 
-/// The time after a master's start within which current mounts have shown that they can follow a group.
-const WATCH_WAIT: Duration = Duration::from_secs(5);
-
 /// Issues a token and returns its text.
 pub(super) async fn invite(
     leader: &Leader,
@@ -30,12 +27,6 @@ pub(super) async fn invite(
     invite.addresses.extend(further);
     check(&invite).map_err(|why| FsError::Invalid(why.to_owned()))?;
     if invite.roles.contains(&Role::Master) && !leader.host.group.has_several_voters() {
-        // A mount that has just reconnected begins to watch the masters a moment later.
-        while leader.now() < leader.since + WATCH_WAIT
-            && !leader.member.unable_to_follow(trust).is_empty()
-        {
-            tokio::time::sleep(WATCH_WAIT / 100).await;
-        }
         check_growth(leader).map_err(FsError::Invalid)?;
     }
     invite.rights = prepare_rights(leader, invite.rights).await?;
@@ -86,30 +77,18 @@ fn check(invite: &Invite) -> Result<(), &'static str> {
     }
 }
 
-/// Refuses further masters while any process could not follow them.
+/// Refuses further masters in an open file system.
 fn check_growth(leader: &Leader) -> Result<(), String> {
-    if !leader.trust.is_closed() {
-        return Err(
-            "further masters need a secured file system: finish `dfs init` first".to_owned(),
-        );
-    }
-    let outdated = leader.member.unable_to_follow(&leader.trust);
-    match outdated.is_empty() {
-        true => Ok(()),
-        false => Err(format!(
-            "these run an earlier build, which cannot follow several masters: {}. Upgrade and \
-             restart them first",
-            outdated.join(", ")
-        )),
-    }
+    let why = "further masters need a secured file system: finish `dfs init` first";
+    leader
+        .trust
+        .is_closed()
+        .then_some(())
+        .ok_or_else(|| why.to_owned())
 }
 
 /// Makes rights enforceable, and returns the form to store.
 pub(super) async fn prepare_rights(leader: &Leader, mut rights: Rights) -> Result<Rights, FsError> {
-    if rights.squash {
-        // Rights that precede the level would count as those of an earlier release.
-        leader.raise_level().await?;
-    }
     if let Some(directory) = rights.below {
         rights.below = leader.space.mark_subtree(directory).await?;
     }

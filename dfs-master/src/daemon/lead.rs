@@ -16,7 +16,10 @@ use crate::{
     trust::{HEARTBEAT_MAX, renewal, resume},
 };
 use dfs_host::task;
-use dfs_meta::command::{Act, Outcome};
+use dfs_meta::{
+    command::{Act, Outcome},
+    tables::level::{self, Level},
+};
 use dfs_proto::error::FsError;
 use futures::future::OptionFuture;
 use std::{
@@ -82,6 +85,9 @@ pub(super) async fn begin(
         None => {
             return Err(FsError::Damaged("log and tables name no file system".to_owned()).into());
         }
+    }
+    if !level::has(&reader.view_tables(), Level::PREVIOUS).map_err(FsError::from)? {
+        apply(Act::Level(Level::PREVIOUS)).await?;
     }
     founded.map_or(Ok(()), |home| folder::made(&*host.disk, home))?;
     paged::preload(&reader, Sessions::load).await;

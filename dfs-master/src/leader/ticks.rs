@@ -160,7 +160,7 @@ impl Ticks {
         sweep_leases(sessions, now);
         sessions.sweep_lock_queues(now);
         note("ending plain TCP", trust.close_when_joined().await);
-        note("format level", leader.raise_level().await);
+        note("format level", leader.raise_level().await.map(drop));
         note("key rotation", trust.rotate_if_due(now).await);
         note("renewal", renewal::note_masters(trust).await);
         if now.saturating_sub(self.checkpointed) >= CHECKPOINT_INTERVAL {

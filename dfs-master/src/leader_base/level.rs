@@ -1,36 +1,35 @@
-//! Format levels: a leader logs a command only when all masters can apply it.
+//! Format levels: a leader logs a new kind of command only when all masters can apply it (M10).
+//!
+//! The tables have the level of the previous release from the start of a leadership, so only the newest level has a gate.
 
 use super::state::Leadership;
+use dfs_meta::{
+    command::Act,
+    tables::level::{self, Level},
+};
 use dfs_proto::error::FsError;
 
-/// The first level with acquisitions.
-pub(crate) const ACQUIRE_LEVEL: u32 = 2;
-/// The first level with resumed sessions, machines and the event log.
-pub(crate) const MACHINES_LEVEL: u32 = 3;
-/// The first level with lapses and late changes.
-pub(crate) const LATE_LEVEL: u32 = 4;
-/// The first level with chapters.
-pub(crate) const CHAPTER_LEVEL: u32 = 5;
-/// The first level with the records of mounts and notifications, and with pins.
-pub(crate) const UPKEEP_LEVEL: u32 = 6;
-/// The first level with stripes.
-pub(crate) const COLD_LEVEL: u32 = 6;
-/// The first level in which a session loses the locks of single files.
-pub(crate) const LOST_LOCKS_LEVEL: u32 = 7;
-/// The first level with bounded commands, and with the index of changes.
-pub(crate) const SIZE_LEVEL: u32 = 8;
-/// The first level with the trash, the options of off-site backups, whiteouts, and late changes beside added names.
-pub(crate) const TRASH_LEVEL: u32 = 9;
-
 impl Leadership {
-    /// Fails while a master that answers has a lower level.
-    pub(crate) fn require_level(&self, level: u32) -> Result<(), FsError> {
-        let levels = self.host.group.peers.answering(|state| state.format_level);
-        match levels.iter().all(|theirs| *theirs >= level) {
-            true => Ok(()),
-            false => Err(FsError::Invalid(
-                "a master runs an earlier release; upgrade all masters first".to_owned(),
-            )),
+    /// Logs the level of this build once each member has shown it. Returns whether its rules apply.
+    pub(crate) async fn raise_level(&self) -> Result<bool, FsError> {
+        if level::has(&self.reader.view_tables(), Level::LATEST)? {
+            return Ok(true);
         }
+        let (group, peers) = (&self.host.group, self.host.group.peers.all());
+        let has_shown = |id: &u32| {
+            let level = peers.get(id).map(|peer| Level(peer.state.format_level));
+            *id == group.peers.member || level >= Some(Level::LATEST)
+        };
+        match group.membership().members.keys().all(has_shown) {
+            true => self.act(Act::Level(Level::LATEST)).await.map(|_| true),
+            false => Ok(false),
+        }
+    }
+
+    /// Like [`Leadership::raise_level`], but fails while any master is_previous.
+    pub(crate) async fn require_latest_level(&self) -> Result<(), FsError> {
+        let why = "a master is silent or runs the previous release; upgrade all masters first";
+        let is_raised = self.raise_level().await?.then_some(());
+        is_raised.ok_or_else(|| FsError::Invalid(why.to_owned()))
     }
 }

@@ -10,10 +10,6 @@ mod proposer;
 mod state;
 
 pub use host::Host;
-pub(crate) use level::{
-    ACQUIRE_LEVEL, CHAPTER_LEVEL, COLD_LEVEL, LATE_LEVEL, LOST_LOCKS_LEVEL, MACHINES_LEVEL,
-    SIZE_LEVEL, TRASH_LEVEL, UPKEEP_LEVEL,
-};
 pub use positions::LogPositions;
 pub use proposer::{Proposal, Proposed, Proposer};
 pub(crate) use state::derefs_to_leadership;

@@ -35,10 +35,7 @@ fn updated(
     now: Timestamp,
 ) -> MountRecord {
     let last = known.map(|known| &known.health);
-    // A reload from 0.5.0 changes the first number of the run.
-    let is_reload =
-        |last: &MountHealth| last.run.1 == health.run.1 && last.reloads < health.reloads;
-    let counted = last.filter(|last| last.run == health.run || is_reload(last));
+    let counted = last.filter(|last| last.run == health.run);
     // Only a mount with a starter reports its end.
     let was_killed = last.is_some_and(|last| {
         let is_same_boot = last.run.0 == health.run.0;
@@ -192,6 +189,10 @@ pub(crate) fn findings(leader: &Leader, machines: &[MachineStatus]) -> (Vec<Alar
             let (host, point) = named();
             alarms.push(Problem::MountStale { host, point });
         }
+        if state == MountState::Serves && dfs_host::version::is_too_old(&health.build) {
+            let (host, point) = named();
+            alarms.push(Problem::MountTooOld { host, point });
+        }
         if health.has_unsent && state != MountState::Absent && !record.is_dismissed {
             let (host, point) = named();
             alarms.push(Problem::MountUnsent { host, point });
@@ -214,18 +215,17 @@ pub(crate) fn findings(leader: &Leader, machines: &[MachineStatus]) -> (Vec<Alar
 
 /// The note about a mount with another build than the leader's.
 pub(crate) fn outdated(mount: &MountStatus) -> Option<Alarm> {
-    let MountHealth { point, build, .. } = mount.health.clone();
+    let build = dfs_host::report::mount_build(mount).to_owned();
     let is_other = mount.state == MountState::Serves && build != dfs_host::version::get();
-    let build = Some(build).filter(|build| !build.is_empty());
     let problem = Problem::MountOutdated {
         host: mount.machine.clone(),
-        point,
-        build: build.unwrap_or_else(|| "0.2.0 or earlier".to_owned()),
+        point: mount.health.point.clone(),
+        build,
     };
     is_other.then(|| problem.alarm())
 }
 
-/// The recorded mounts, and the serving ones whose build sends no reports.
+/// The recorded mounts, and the serving ones that have sent no report.
 pub(crate) fn all(leader: &Leader) -> Result<Vec<MountStatus>, FsError> {
     let status = |machine, state, health| MountStatus {
         machine,
@@ -249,10 +249,9 @@ pub(crate) fn all(leader: &Leader) -> Result<Vec<MountStatus>, FsError> {
     }
     let crowded = |host: &str| all.keys().filter(|(of, _)| of == host).count() >= RECORDS_MAX.1;
     let mut sessions = leader.reader.sessions(SessionId(0), SESSIONS_MAX)?;
-    let (takes_reports, now) = (leader.has_upkeep()?, leader.host.clock.wall());
+    let now = leader.host.clock.wall();
     sessions.retain(|(session, row)| {
-        takes_reports
-            && row.opened.after(REPORT_TIME) < now
+        row.opened.after(REPORT_TIME) < now
             && state(leader, *session) == MountState::Serves
             && !crowded(&row.host)
     });

@@ -96,7 +96,7 @@ pub(super) async fn try_minions(
         let written = async {
             let link = probe(keyring, Some(leader.host.filesystem), minion, &addresses).await;
             let named = if wakes { minion } else { MinionId(0) };
-            // The prober judges failed dials. An earlier build replies with an error.
+            // The prober judges failed dials.
             let Ok(link) = link else { return true };
             link.probe(within(2 * HANGS_AFTER), named, Vec::new())
                 .await

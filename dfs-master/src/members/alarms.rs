@@ -185,14 +185,6 @@ impl Member {
             callers: names,
         })
     }
-
-    /// The linked mounts and minions that do not ask for the leader, because their build is earlier.
-    pub fn unable_to_follow(&self, trust: &TrustState) -> Vec<String> {
-        describe(trust, |identity| {
-            !self.watchers.lock().contains_key(&identity)
-                && !self.relayed.lock().contains_key(&identity)
-        })
-    }
 }
 
 /// Names those of the linked mounts and minions that `is_meant` selects.

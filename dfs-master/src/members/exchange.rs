@@ -15,7 +15,7 @@ use dfs_proto::{
 };
 use dfs_proto::{
     service::{Holder, LinkFault, PeerReport},
-    wire::{LINKS_REVISION, Padding, RELAY_REVISION},
+    wire::Padding,
 };
 use futures::future::join_all;
 use std::{
@@ -43,8 +43,7 @@ const CLONE_REFUSAL: &str =
 const ORIGINAL_REFUSAL: &str =
     "its data folder is a copy of this master's: stop it, and empty the copy";
 
-/// A master's state, and its `PeerReport` unless its build is earlier.
-type Report = (MemberState, Option<PeerReport>);
+type Report = (MemberState, PeerReport);
 
 /// Why an exchange has failed.
 enum Failed {
@@ -86,7 +85,7 @@ impl Member {
     }
 
     async fn exchange(&self, address: &str, padding: &mut Padding) -> Result<Report, Failed> {
-        let link = match self.host.group.peers.revised_link(address).await {
+        let link = match self.host.group.peers.link(address).await {
             Ok(link) => link,
             Err(
                 DialError::Unreachable { .. }
@@ -105,20 +104,11 @@ impl Member {
             }
         };
         let (context, mut own, dialed) = (within(TIMEOUT), self.state(), address.to_owned());
-        let reply = if link.revision < RELAY_REVISION {
-            link.client
-                .exchange(context, Some(own), dialed)
-                .await
-                .map(|reply| reply.map(|state| (state, None)))
-        } else {
-            let padding = padding.due();
-            own.digests.retain(|_, _| !padding.0.is_empty());
-            let reply = link
-                .client
-                .confer(context, own, self.peer_report(), dialed, padding)
-                .await;
-            reply.map(|reply| reply.map(|(state, peer_report)| (state, Some(peer_report))))
-        };
+        let padding = padding.due();
+        own.digests.retain(|_, _| !padding.0.is_empty());
+        let reply = link
+            .confer(context, own, self.peer_report(), dialed, padding)
+            .await;
         match reply {
             Ok(reply) => reply.map_err(|why| Failed::Refused(why.to_string())),
             Err(tarpc::client::RpcError::DeadlineExceeded) => Err(Failed::Unanswered),
@@ -128,11 +118,9 @@ impl Member {
 
     /// Fetches a master's further addresses. Returns its process, for which they stay valid.
     async fn fetch_addresses(&self, address: &str, (id, process): (u32, u64)) -> Option<u64> {
-        let link = self.host.group.peers.revised_link(address).await.ok()?;
-        if link.revision >= LINKS_REVISION {
-            let further = link.client.further_addresses(within(TIMEOUT)).await;
-            self.further.lock().insert(id, further.ok()?.ok()?);
-        }
+        let link = self.host.group.peers.link(address).await.ok()?;
+        let further = link.further_addresses(within(TIMEOUT)).await;
+        self.further.lock().insert(id, further.ok()?.ok()?);
         Some(process)
     }
 
@@ -243,9 +231,7 @@ impl Member {
         if theirs.process == own.process || theirs.filesystem != own.filesystem {
             return Ok(());
         }
-        let is_kept = peer_report
-            .as_ref()
-            .is_some_and(|peer_report| peer_report.is_kept);
+        let is_kept = peer_report.is_kept;
         let (peers, latest) = (&group.peers, group.latest_membership());
         if theirs.lineage == own.lineage {
             let recorded = latest
@@ -260,7 +246,7 @@ impl Member {
                 };
                 return Err(FsError::Invalid(why.to_owned()));
             }
-            let PeerReport { mark, fork, .. } = peer_report.unwrap_or_default();
+            let PeerReport { mark, fork, .. } = peer_report;
             if let Some(mark) = mark {
                 self.compare(mark, Holder::Master(theirs.record.machine.clone()));
             }

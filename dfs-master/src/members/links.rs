@@ -80,7 +80,7 @@ impl Member {
             .all()
             .into_iter()
             .filter(|(_, peer)| now < peer.heard + ANSWERS_FOR);
-        let reports = recent.filter_map(|(id, peer)| Some((id, (peer.state, peer.report?))));
+        let reports = recent.map(|(id, peer)| (id, (peer.state, peer.report)));
         Links {
             membership: group.latest_membership(),
             reports: reports

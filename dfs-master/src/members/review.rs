@@ -4,7 +4,6 @@ use super::{
     plan::{self, Standing},
     state::{FORMAT_LEVEL, Member, is_wildcard},
 };
-use crate::leader_base::CHAPTER_LEVEL;
 use crate::{
     folder::{self, Home, MemberMark},
     leader_base::{Host, Leadership},
@@ -101,7 +100,7 @@ async fn step(member: &Member, leadership: &Leadership, caught_up: u64) -> Resul
             &standings(member, &replication, caught_up, &leadership.away()),
         ),
     };
-    begin_history(leadership, &replication).await?;
+    begin_history(leadership).await?;
     let Some(change) = change else {
         return Ok(false);
     };
@@ -127,27 +126,14 @@ async fn step(member: &Member, leadership: &Leadership, caught_up: u64) -> Resul
     Ok(true)
 }
 
-/// Logs the first chapter, once every member can apply it (M10, M16).
-async fn begin_history(leadership: &Leadership, replication: &Replication) -> Result<(), FsError> {
-    let (group, members) = (&leadership.host.group, &replication.membership.members);
+/// Logs the first chapter of a group (M16).
+async fn begin_history(leadership: &Leadership) -> Result<(), FsError> {
+    let group = &leadership.host.group;
     if group.peers.history.lock().has_begun() || !group.is_replicated() {
         return Ok(());
     }
-    let peers = group.peers.all();
-    let is_able = |id: &u32| {
-        *id == group.peers.member
-            || peers
-                .get(id)
-                .is_some_and(|peer| peer.state.format_level >= CHAPTER_LEVEL)
-    };
-    if members.keys().all(is_able) {
-        leadership
-            .act(Act::BeginChapter {
-                after: group.applied(),
-                process: group.peers.process,
-            })
-            .await?;
-    }
+    let (after, process) = (group.applied(), group.peers.process);
+    leadership.act(Act::BeginChapter { after, process }).await?;
     Ok(())
 }
 

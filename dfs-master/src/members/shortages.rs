@@ -3,7 +3,7 @@
 use super::state::Member;
 use dfs_proto::{
     service::{ConsensusClient, MasterStatus},
-    wire::{ROOM_REVISION, SIZE_REVISION, within},
+    wire::within,
 };
 use futures::future::join_all;
 use std::{sync::atomic::Ordering, time::Duration};
@@ -42,23 +42,20 @@ impl Member {
         }
     }
 
-    /// The link to a master that answers, with its revision.
-    async fn link_to(&self, member: u32) -> Option<(ConsensusClient, u8)> {
+    /// The link to a master that answers.
+    async fn link_to(&self, member: u32) -> Option<ConsensusClient> {
         let peers = &self.host.group.peers;
         let peer = peers.all().remove(&member)?;
-        let link = peers.revised_link(peer.address(None, self.now())?).await;
-        link.ok().map(|link| (link.client, link.revision))
+        peers.link(peer.address(None, self.now())?).await.ok()
     }
 
     async fn room_of(&self, member: u32) -> Option<(u64, u64)> {
-        let link = self.link_to(member).await;
-        let (client, _) = link.filter(|(_, revision)| *revision >= ROOM_REVISION)?;
+        let client = self.link_to(member).await?;
         client.room(within(TIMEOUT)).await.ok()?.ok()
     }
 
     async fn ask_room(&self, member: u32) -> Option<()> {
-        let link = self.link_to(member).await;
-        let (client, _) = link.filter(|(_, revision)| *revision >= SIZE_REVISION)?;
+        let client = self.link_to(member).await?;
         match client.shortage(within(TIMEOUT)).await.ok()?.ok()? {
             Some(bytes) => self.shortages.lock().insert(member, bytes),
             None => self.shortages.lock().remove(&member),
@@ -99,9 +96,8 @@ impl Member {
         };
         let written = async {
             while member != self.id() {
-                if let Some((client, revision)) = self.link_to(member).await
-                    && (revision < ROOM_REVISION
-                        || matches!(client.try_write(within(TIMEOUT)).await, Ok(Ok(()))))
+                if let Some(client) = self.link_to(member).await
+                    && matches!(client.try_write(within(TIMEOUT)).await, Ok(Ok(())))
                 {
                     return;
                 }

@@ -65,11 +65,6 @@ impl Member {
         self.runs() && !self.report_wanted
     }
 
-    /// Whether its build takes orders about stripes. Such a minion describes itself before its first heartbeat.
-    pub fn knows_stripes(&self) -> bool {
-        self.age.is_some()
-    }
-
     /// Free bytes on all working disks.
     pub fn free(&self) -> u64 {
         self.disks

@@ -82,7 +82,7 @@ fn document(member: &Member, leader: Option<Arc<Leader>>, location: &Location) -
                 "This master follows {}, but gets no verdict from it.",
                 group.name(leader)
             ),
-            "The leader is busy, or runs an earlier build. Run `dfs status`.".to_owned(),
+            "The leader is busy. Run `dfs status`.".to_owned(),
         ),
         (None, None) => (
             Health::Failing,

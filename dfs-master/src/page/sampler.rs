@@ -11,7 +11,7 @@ use dfs_proto::{
     error::FsError,
     minion::Liveness,
     service::{Fact, Wanted},
-    wire::{FACTS_REVISION, within},
+    wire::within,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
@@ -64,9 +64,7 @@ pub(crate) async fn sample(member: &Member, leader: impl Fn() -> Option<Arc<Lead
 
 /// Copies the frames that have changed since a time of the leader, and returns its present time.
 async fn copy(member: &Member, since_unix_s: i64) -> Option<i64> {
-    let link = verdict::dial(member)
-        .await
-        .filter(|link| link.revision >= FACTS_REVISION)?;
+    let link = verdict::dial(member).await?;
     let (mut query, mut began) = (
         ChartQuery {
             since_unix_s,
@@ -80,7 +78,6 @@ async fn copy(member: &Member, since_unix_s: i64) -> Option<i64> {
             ..Wanted::only(&[Fact::Now, Fact::Charts])
         };
         let facts = link
-            .client
             .facts(within(SAMPLE_INTERVAL), wanted)
             .await
             .ok()?

@@ -48,7 +48,7 @@ impl Group {
             let membership = &leader.state.membership;
             let able = peers.iter().filter(|(id, peer)| {
                 membership.voters.contains(*id)
-                    && !leader.report.iter().any(|one| one.broken.contains_key(*id))
+                    && !leader.report.broken.contains_key(*id)
                     && disk_fault(&peer.state).is_none()
                     && self.peers.behind(&peer.state, 0).is_none()
             });

@@ -7,10 +7,9 @@ use super::{
 use dfs_host::clock::Clock;
 use dfs_proto::{
     id::FilesystemId,
-    service::{ConsensusClient, MemberState},
+    service::{ConsensusClient, MemberState, PeerReport},
     wire::{Address, DialError, Keyring, Pool, PoolSettings},
 };
-use dfs_proto::{service::PeerReport, wire::Revised};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::{
@@ -38,8 +37,8 @@ const CLONE_PROOF: Duration = Duration::from_secs(1);
 pub struct Peer {
     /// Its state.
     pub state: MemberState,
-    /// Its report; `None` for an earlier build.
-    pub report: Option<PeerReport>,
+    /// Its report.
+    pub report: PeerReport,
     /// Whether it has compared the mark of this process with its history.
     pub has_compared: bool,
     /// The time of that state.
@@ -129,7 +128,7 @@ pub struct Peers {
     clock: Arc<dyn Clock>,
     known: Mutex<BTreeMap<u32, Peer>>,
     /// Small calls use the control link, and entries and images the bulk link.
-    pool: Pool<Revised<ConsensusClient>>,
+    pool: Pool<ConsensusClient>,
     streams: AtomicU64,
 }
 
@@ -199,7 +198,7 @@ impl Peers {
     fn is_original(
         &self,
         known: Option<&Peer>,
-        (state, peer_report): (&MemberState, Option<&PeerReport>),
+        (state, peer_report): (&MemberState, &PeerReport),
         contact: &Contact,
         recorded: Option<&str>,
     ) -> bool {
@@ -207,8 +206,8 @@ impl Peers {
         let other = known.filter(|peer| peer.state.process != state.process && peer.answers(now));
         let is_own = state.member == self.member;
         let is_in_place = matches!(contact, Contact::Answer(at) if recorded == Some(at) || other.is_some_and(|other| other.answers_at(at, now)));
-        let is_clone = peer_report.is_some_and(|peer_report| peer_report.is_clone)
-            || doubles.get(&state.process).is_some_and(|one| one.is_clone);
+        let is_clone =
+            peer_report.is_clone || doubles.get(&state.process).is_some_and(|one| one.is_clone);
         if !is_own && (is_in_place || other.is_none() && !is_clone) {
             doubles.remove(&state.process);
             return true;
@@ -244,12 +243,12 @@ impl Peers {
     /// Records a state. Returns false for a clone.
     pub fn note(
         &self,
-        (mut state, peer_report): (MemberState, Option<PeerReport>),
+        (mut state, peer_report): (MemberState, PeerReport),
         contact: Contact,
         recorded: Option<&str>,
     ) -> bool {
         let (now, mut known) = (self.clock.monotonic(), self.known.lock());
-        let report = (&state, peer_report.as_ref());
+        let report = (&state, &peer_report);
         if !self.is_original(known.get(&state.member), report, &contact, recorded) {
             return false;
         }
@@ -269,7 +268,7 @@ impl Peers {
         let clock_lead = state.now.as_nanos() - self.clock.wall().as_nanos();
         let peer = known.entry(state.member).or_insert_with(|| Peer {
             state: state.clone(),
-            report: None,
+            report: PeerReport::default(),
             has_compared: false,
             heard: now,
             clock_lead,
@@ -283,9 +282,7 @@ impl Peers {
         if state.digests.is_empty() {
             state.digests = std::mem::take(&mut peer.state.digests);
         }
-        peer.has_compared |= peer_report
-            .as_ref()
-            .is_some_and(|peer_report| peer_report.compared.contains(&self.process));
+        peer.has_compared |= peer_report.compared.contains(&self.process);
         (peer.state, peer.report, peer.heard) = (state, peer_report, now);
         // A delayed message is no sign of a wrong clock.
         peer.clock_lead = match clock_lead.abs() < peer.clock_lead.abs() {
@@ -386,17 +383,12 @@ impl Peers {
 
     /// The link for small calls.
     pub async fn link(&self, address: &str) -> Result<ConsensusClient, DialError> {
-        Ok(self.revised_link(address).await?.client)
-    }
-
-    /// Like [`Peers::link`], with the peer's revision.
-    pub async fn revised_link(&self, address: &str) -> Result<Revised<ConsensusClient>, DialError> {
         self.pool.control(&parsed(address)).await
     }
 
     /// The link for entries and images.
     pub(super) async fn bulk_link(&self, address: &str) -> Result<ConsensusClient, DialError> {
-        Ok(self.pool.bulk(&parsed(address), 0).await?.client)
+        self.pool.bulk(&parsed(address), 0).await
     }
 
     /// Records that an address has not answered, and replaces its links.

@@ -162,7 +162,7 @@ impl Transfer {
     ) -> Result<Vote, Failed> {
         let address = self.address();
         let link = self.peers.bulk_link(&address).await?;
-        // An earlier release writes all rows after the last part, and shows no progress meanwhile.
+        // The member installs the image after the last part, and shows no progress meanwhile.
         self.reply(
             &address,
             part.is_last,

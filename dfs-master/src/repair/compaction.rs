@@ -274,12 +274,9 @@ async fn swap_in(repair: &Repair, block: BlockId) -> Result<(), FsError> {
     };
     // Each command then reads the references of few blocks.
     compaction.moves.sort_unstable_by_key(|moved| moved.from);
-    let (mut files, is_bounded) = (0, repair.bound_commands().await?);
+    let mut files = 0;
     for moves in compaction.moves.chunks(MOVES_AT_ONCE) {
-        let mut swap = Some(match is_bounded {
-            true => CompactionStep::SwapFrom(moves.to_vec(), None),
-            false => CompactionStep::Swap(moves.to_vec()),
-        });
+        let mut swap = Some(CompactionStep::SwapFrom(moves.to_vec(), None));
         while let Some(part) = swap {
             let (changed, next) = step(repair, block, compaction.session, part).await?;
             files += changed.len();

@@ -123,7 +123,7 @@ fn plan(repair: &Repair, form: &Form, inputs: &PlacementInputs<'_>) -> ReplicaPl
     if repair.replicas.findings.lock().has_lost(form.block) {
         return ReplicaPlan::Nothing;
     }
-    let (minions, wanted) = &inputs.for_copies;
+    let (minions, wanted) = (&inputs.minions, &inputs.wanted);
     let damaged = |minion| repair.replicas.is_damaged(form.block, minion);
     match replica_plan(&form.row, *wanted, minions, damaged) {
         plan if form.stripe.is_none() => plan,

@@ -103,7 +103,7 @@ async fn plan_touched(repair: &Repair, files: Vec<BlockId>) -> Result<(), FsErro
         .iter()
         .filter(|one| one.row.state != BlockState::Collecting);
     let lacks = used.any(|one| one.copies(is_good) < one.row.wants.copies(usual, stay));
-    let is_draining = inputs.for_copies.0.iter().any(|one| one.leaves);
+    let is_draining = inputs.minions.iter().any(|one| one.leaves);
     {
         let mut survey = repair.replicas.survey.lock();
         let lacked = survey.last().is_some_and(|last| {

@@ -17,9 +17,8 @@ use bytes::Bytes;
 use dfs_meta::machines::{MachinesChange, events};
 use dfs_meta::{command::BackupChange, history::space::SpaceChange};
 use dfs_proto::service::{
-    BackupSpace, ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fact,
-    Facts, Fleet, Hindrances, Holders, LastCopies, Leave, LossCursor, LostFiles, Occupancy,
-    QuotaRule, Removals, Wanted,
+    ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fact, Facts, Fleet,
+    Hindrances, Holders, LastCopies, Leave, LossCursor, LostFiles, QuotaRule, Removals, Wanted,
 };
 use dfs_proto::{
     activity::{Overview, UserLoad},
@@ -31,27 +30,34 @@ use dfs_proto::{
     minion::DiskNote,
     name::Name,
     service::{
-        Admin, Asker, BlockRecord, CauseSpace, DiffPage, DiffRequest, DirectorySpace, Erased,
-        Erasing, Eviction, Forgotten, GroupStatus, Offsite, OffsiteChange, OffsiteDetails,
-        OffsiteProgress, PastEntries, PolicyStatus, QuotaStatus, Retention, SnapshotSpace,
-        Snapshots, Status, Subject, TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest,
-        UndoState, UsagePart, UsageRequest,
+        Admin, Asker, BlockRecord, CauseSpace, DiffPage, DiffRequest, DirectorySpace, Erasing,
+        Eviction, GroupStatus, Offsite, OffsiteChange, OffsiteDetails, PastEntries, PolicyStatus,
+        QuotaStatus, Retention, SnapshotSpace, Snapshots, Status, Subject, TablesCheck,
+        TablesCheckRequest, UndoAnswer, UndoRequest, UsagePart, UsageRequest,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
 };
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tarpc::context::Context;
 
-/// The group `nogroup`.
-const NO_GROUP: u32 = 65534;
+macro_rules! retired {
+    ($($call:ident)+) => {$(
+        async fn $call(self, _: Context) -> Result<(), FsError> {
+            Err(FsError::Invalid(format!("this command {}", dfs_proto::wire::too_old())))
+        }
+    )+};
+}
 
 impl Admin for AdminService {
+    retired!(retired_history retired_undo retired_forget retired_forget_as retired_erase);
+    retired!(retired_offsite_progress retired_occupancy retired_backup_space);
+
     async fn facts(self, _: Context, wanted: Wanted) -> Result<Facts, FsError> {
         self.answer(&wanted).await
     }
 
-    // Released commands and mounts ask for single facts with the following calls.
+    // Only a peer that is_previous asks for single facts, with the following calls.
 
     async fn status(self, _: Context) -> Result<Status, FsError> {
         self.report()
@@ -78,11 +84,6 @@ impl Admin for AdminService {
         self.one(Fact::DiskNotes, |all| all.disk_notes).await
     }
 
-    async fn occupancy(self, _: Context) -> Result<Occupancy, FsError> {
-        machines::trials::for_status(&self.leader).await;
-        self.one(Fact::Occupancy, |all| all.occupancy).await
-    }
-
     async fn activity(self, _: Context) -> Result<Overview, FsError> {
         self.one(Fact::Activity, |all| all.activity).await
     }
@@ -102,15 +103,6 @@ impl Admin for AdminService {
 
     async fn evictions(self, _: Context) -> Result<Vec<Eviction>, FsError> {
         self.one(Fact::Evictions, |all| all.evictions).await
-    }
-
-    async fn backup_space(self, _: Context) -> Result<Option<BackupSpace>, FsError> {
-        self.one(Fact::Backup, |all| Some(all.backup)).await
-    }
-
-    async fn offsite_progress(self, _: Context) -> Result<Option<OffsiteProgress>, FsError> {
-        self.one(Fact::OffsiteProgress, |all| Some(all.offsite_progress))
-            .await
     }
 
     // The other calls change the cluster, or ask about its files.
@@ -265,34 +257,6 @@ impl Admin for AdminService {
         requests::set_retention(&self.leader.snapshots, retention).await
     }
 
-    async fn history(
-        self,
-        _: Context,
-        subject: Subject,
-        after: Option<Name>,
-    ) -> Result<PastEntries, FsError> {
-        requests::list(
-            &self.leader.snapshots,
-            &Asker::privileged(),
-            &subject,
-            after,
-        )
-        .await
-    }
-
-    async fn undo(self, _: Context, request: UndoRequest) -> Result<UndoState, FsError> {
-        let mut asker = Asker::privileged();
-        if let Some(uid) = request.user {
-            // This call names no groups.
-            (asker.is_privileged, asker.user.uid, asker.user.gid) = (false, uid, NO_GROUP);
-        }
-        Ok(
-            undo::request(&self.leader.snapshots, asker, request, undo::Mode::Restore)
-                .await?
-                .state,
-        )
-    }
-
     async fn history_as(
         self,
         _: Context,
@@ -316,39 +280,6 @@ impl Admin for AdminService {
             undo::Mode::Restore
         };
         undo::request(&self.leader.snapshots, asker, request, mode).await
-    }
-
-    async fn forget_as(
-        self,
-        context: Context,
-        asker: Asker,
-        subject: Subject,
-        below: Vec<Name>,
-    ) -> Result<Forgotten, FsError> {
-        let Erased {
-            mut forgotten,
-            spared,
-            ..
-        } = self.erase(context, asker, subject, below).await?;
-        forgotten.foreign += spared;
-        Ok(forgotten)
-    }
-
-    async fn erase(
-        self,
-        _: Context,
-        asker: Asker,
-        subject: Subject,
-        below: Vec<Name>,
-    ) -> Result<Erased, FsError> {
-        requests::forget_as(
-            Arc::clone(&self.leader.snapshots),
-            asker,
-            subject,
-            below,
-            drop,
-        )
-        .await
     }
 
     async fn poll_erase(
@@ -405,11 +336,7 @@ impl Admin for AdminService {
     }
 
     async fn offsite_details(self, _: Context) -> Result<Option<OffsiteDetails>, FsError> {
-        offsite::details(&self.leader.snapshots)
-    }
-
-    async fn forget(self, _: Context, subject: Subject) -> Result<(u64, u64), FsError> {
-        requests::forget_subject(Arc::clone(&self.leader.snapshots), subject).await
+        offsite::details(&self.leader.snapshots).map(Some)
     }
 
     async fn drain(self, _: Context, minion: MinionId, drains: bool) -> Result<(), FsError> {

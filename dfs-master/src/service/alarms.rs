@@ -173,7 +173,7 @@ pub(super) fn of_speeds(
         .iter()
         .filter(|(.., note)| note.hangs)
         .map(|(_, path, _)| &**path);
-    // A minion of an earlier build does not name the disk.
+    // The notes on its disks may not have arrived yet.
     let in_service = one
         .disks
         .iter()

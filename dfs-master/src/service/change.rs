@@ -1,10 +1,8 @@
 //! The path of a client's change: allocate ids and minions, recall leases, then propose it to the
 //! log.
 
-use crate::leader_base::{LATE_LEVEL, TRASH_LEVEL};
 use crate::{
     leader::Leader,
-    leader_base::MACHINES_LEVEL,
     leader_base::unexpected,
     minions::{Wish, choose},
     sessions::{Footprint, OnFullDisk, ReadLease, Target, Unlocking, footprint},
@@ -14,11 +12,6 @@ use crate::{
 use dfs_meta::{
     command::{Act, Grant, Outcome},
     reader::Wants,
-    tables::{
-        level::{self, Level},
-        rows::TrashRow,
-        txn::Rows,
-    },
 };
 use dfs_proto::{
     attr::FileKind,
@@ -27,7 +20,7 @@ use dfs_proto::{
     error::FsError,
     extent::BLOCK_BYTES_MAX,
     id::{InodeId, MinionId, SessionId},
-    session::{OutboxChange, batch::LEASED_IDS_MAX},
+    session::batch::LEASED_IDS_MAX,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -214,16 +207,10 @@ impl Leader {
         }
         self.space.check_border(ticket, change)?;
         if change.renames_unnamed().is_some() {
-            self.log_level(Level::UNNAMED_RENAME).await?;
+            self.require_latest_level().await?;
         }
         self.space.account_before(footprint)?;
         match change {
-            Change::Reset { .. } => self.require_level(MACHINES_LEVEL)?,
-            Change::ResetPart { .. } => self.log_level(Level::MANY_LOCKS).await?,
-            Change::Outbox(OutboxChange::OpenWithLocks | OutboxChange::NoteLostLocks) => {
-                self.sessions.require_lost_locks()?;
-            }
-            Change::Outbox(_) => self.require_level(LATE_LEVEL)?,
             Change::LeaseIds => self.space.review_deferral(None).await?,
             Change::Make { parent, .. }
             | Change::MakeUnnamed { parent, .. }
@@ -316,16 +303,8 @@ impl Leader {
             });
         }
         Ok(match change {
-            _ if change.leaves_whiteout() => {
-                self.require_all(self.reader.view_tables().has::<TrashRow>(())?, TRASH_LEVEL)?;
-                Grant::Inode(InodeId(self.new_inodes(1).await?.start))
-            }
-            Change::Rename { .. }
-                if let Extra::Open(file) = extra
-                    && level::has(&self.reader.view_tables(), Level::OPENING_RENAME)? =>
-            {
-                Grant::Open(file)
-            }
+            _ if change.leaves_whiteout() => Grant::Inode(InodeId(self.new_inodes(1).await?.start)),
+            Change::Rename { .. } if let Extra::Open(file) = extra => Grant::Open(file),
             Change::LeaseIds => Grant::Ids(self.new_inodes(LEASED_IDS_MAX).await?),
             // A retry already has its block, even if placement would now fail.
             Change::Allocate { .. } if self.reader.has_answered(ticket)? => Grant::Nothing,

@@ -16,8 +16,8 @@ use dfs_proto::{
     id::{BlockId, DiskId, MinionId},
     log::{StandbyReply, StandbyRequest},
     minion::{
-        BlockSources, Description, Finished, Heartbeat, HeartbeatAnswer, Observation, Order,
-        Registered, Registration, Report,
+        BlockSources, Description, Finished, Heartbeat, HeartbeatAnswer, Observation, Registered,
+        Registration, Report,
     },
     service::Control,
     time::Timestamp,
@@ -62,28 +62,6 @@ impl ControlService {
         }
     }
 
-    /// The minion's next orders. An earlier build could not decode a reply with one about a stripe.
-    fn orders(&self, minion: MinionId) -> Vec<Order> {
-        let knows_stripes = self
-            .leader
-            .minions
-            .roster
-            .lock()
-            .get(minion)
-            .is_some_and(|member| member.knows_stripes());
-        let mut orders = self.leader.repair.jobs.lock().orders.for_minion(minion);
-        for order in orders.extract_if(.., |order| !knows_stripes && order.task.is_about_stripes())
-        {
-            self.leader
-                .repair
-                .jobs
-                .lock()
-                .orders
-                .withdraw(minion, order.block);
-        }
-        orders
-    }
-
     /// Has the writers seal these blocks of the minion soon.
     fn end_blocks(&self, minion: MinionId, open: Vec<BlockId>) -> Result<(), FsError> {
         for block in open {
@@ -125,8 +103,14 @@ impl ControlService {
         Ok(())
     }
 
-    /// Rejects cloned minions and unmounted disks.
+    /// Rejects outdated and cloned minions, and unmounted disks.
     fn admit(&self, new: &Registration, accept_new_disks: bool) -> Result<(), FsError> {
+        if dfs_host::version::is_too_old(&new.build) {
+            return Err(FsError::Invalid(format!(
+                "this minion {}",
+                dfs_proto::wire::too_old()
+            )));
+        }
         let roster = self.leader.minions.roster.lock();
         let checked = self.admission.lock().check(&roster, new, accept_new_disks);
         drop(roster);
@@ -252,7 +236,7 @@ impl Control for ControlService {
             leader.activity.note_minion(minion, report, leader.now());
         }
         self.take_news(minion, &finished, &changed, lost).await?;
-        let orders = self.orders(minion);
+        let orders = self.leader.repair.jobs.lock().orders.for_minion(minion);
         let fenced = leader.repair.replicas.unsettled.lock().fenced.clone();
         let report = leader
             .minions

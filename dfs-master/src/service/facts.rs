@@ -25,6 +25,10 @@ impl AdminService {
                 trials::for_status(&self.leader),
                 self.leader.member.try_disks(TRIAL_AGE_MAX)
             );
+        } else if wanted.is_command.is_some() {
+            if wanted.facts().any(|fact| fact == Fact::MastersBehind) {
+                self.leader.member.try_disks(TRIAL_AGE_MAX).await;
+            }
         } else if wanted.facts().any(|fact| fact == Fact::Condition) {
             // A viewer waits for no trial, and sees its result in a later reply.
             self.leader.is_viewed.store(true, Ordering::Relaxed);
@@ -36,7 +40,7 @@ impl AdminService {
         Ok(all)
     }
 
-    /// One fact, for a released call.
+    /// One fact, for a call of the previous release.
     pub(super) async fn one<T>(
         &self,
         fact: Fact,

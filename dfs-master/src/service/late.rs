@@ -1,10 +1,6 @@
 //! The path of late changes: recall leases, apply a prefix, and set the other changes aside (W6).
 
-use crate::{
-    leader::Leader,
-    leader_base::{LATE_LEVEL, paths},
-    sessions::footprint,
-};
+use crate::{leader::Leader, leader_base::paths, sessions::footprint};
 use dfs_host::report::Problem;
 use dfs_meta::{
     command::{Act, LateChange},
@@ -35,7 +31,6 @@ impl Leader {
         session: SessionId,
         mut late: Late,
     ) -> Result<Option<SetAside>, FsError> {
-        self.require_level(LATE_LEVEL)?;
         self.standby.check_confirmed(&Change::Sync)?;
         self.check_reserve()?;
         let is_ordered = late

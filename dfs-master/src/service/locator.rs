@@ -110,9 +110,7 @@ impl LocatorService {
 }
 
 impl Locator for LocatorService {
-    async fn leader(self, context: Context, known: Option<Located>) -> Located {
-        self.poll(context, known, None, false).await.0
-    }
+    async fn retired_leader(self, _: Context) {}
 
     async fn watch(self, context: Context, question: Question) -> Outlook {
         let Question {

@@ -1,7 +1,7 @@
 //! The master's RPC service for clients: sessions, events, metadata reads and changes.
 
 use super::{caller::MasterService, preload::HOLDINGS_MAX};
-use crate::{leader_base::MACHINES_LEVEL, minions::limits, sessions::locks, volumes};
+use crate::{minions::limits, sessions::locks, volumes};
 use bytes::Bytes;
 use dfs_host::task;
 use dfs_meta::{
@@ -322,7 +322,6 @@ impl Master for MasterService {
         after: InodeId,
     ) -> Result<Logged<Holdings>, FsError> {
         self.check(session).await?;
-        self.leader.require_level(MACHINES_LEVEL)?;
         let open = self.leader.reader.opens(session, after, HOLDINGS_MAX)?;
         let roster = self.leader.minions.roster_entries();
         let read = |view: &TablesView| {

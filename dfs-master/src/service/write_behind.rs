@@ -8,11 +8,7 @@ use crate::{leader::Leader, leader_base::unexpected};
 use dfs_meta::{
     command::{Act, Outcome},
     namespace::outbox,
-    tables::{
-        level::{self, Level},
-        rows::OpenRow,
-        txn::Rows,
-    },
+    tables::{rows::OpenRow, txn::Rows},
 };
 use dfs_proto::{
     attr::Attr,
@@ -130,8 +126,8 @@ impl Leader {
                 ..
             }
         );
-        if !is_create || !level::has(&view(), Level::FOLLOWING)? {
-            let why = "only a create can follow a batch, once all masters are upgraded";
+        if !is_create {
+            let why = "only a create can follow a batch";
             return Err(FsError::Invalid(why.to_owned()));
         }
         // The applier checks the order (W3). This wait only makes its refusal rare.

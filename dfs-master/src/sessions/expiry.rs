@@ -5,13 +5,7 @@
 
 use super::state::Sessions;
 use crate::paged;
-use dfs_meta::{
-    command::Act,
-    tables::{
-        level::{self, Level},
-        rows::SessionRow,
-    },
-};
+use dfs_meta::{command::Act, tables::rows::SessionRow};
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
@@ -40,7 +34,7 @@ impl Silences {
         let own = sessions.table.lock().silence(session, now);
         let total = HOUR * *self.0.entry(session).or_insert(logged) + own.unwrap_or_default();
         let hours = u32::try_from(total.as_secs() / HOUR.as_secs()).unwrap_or(u32::MAX);
-        if hours > logged && level::has(&sessions.reader.view_tables(), Level::SILENCE)? {
+        if hours > logged {
             sessions.act(Act::Silent(session, hours)).await?;
         }
         Ok(total)

@@ -6,7 +6,7 @@
 //! Those are its open files, which the tables record, because a write lease ends at close at the
 //! latest.
 //!
-//! Such a session lapses if another one writes to its file first. A session of an earlier release is
+//! Such a session lapses if another one writes to its file first. A session without an outbox is
 //! marked as *overtaken* on that file instead. Both are logged ahead of the newer write.
 
 use super::{leases::NO_SESSION, state::Sessions, table::PendingSessions};

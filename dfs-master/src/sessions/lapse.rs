@@ -4,12 +4,10 @@
 //! files, and sends its unsent changes as late ones. It loses only the locks of contested files.
 
 use super::state::Sessions;
-use crate::leader_base::LOST_LOCKS_LEVEL;
 use dfs_meta::{
     command::{Act, LateChange},
     namespace::outbox,
     tables::{
-        key::all,
         rows::{LockedRow, OpenRow, OutboxRow},
         txn::Rows,
     },
@@ -32,7 +30,7 @@ impl Sessions {
         }
     }
 
-    /// Returns false for the session of an earlier release, which cannot lapse.
+    /// Returns false for a session without an outbox, which cannot lapse.
     pub(super) async fn lapse(&self, session: SessionId) -> Result<bool, FsError> {
         let row = self.reader.view_tables().row::<OutboxRow>(session)?;
         let Some(row) = row.filter(|row| row.ended.is_none()) else {
@@ -45,12 +43,6 @@ impl Sessions {
         }
         self.table.lock().note_voided(session);
         Ok(true)
-    }
-
-    /// Fails until each master can apply the loss of a file's locks (M10).
-    pub(crate) fn require_lost_locks(&self) -> Result<(), FsError> {
-        let exists = self.reader.view_tables().any(all::lost_locks().prefix())?;
-        self.require_all(exists, LOST_LOCKS_LEVEL)
     }
 
     /// Lapses a silent session and takes its locks on a file. Returns false if its client could not

@@ -27,7 +27,7 @@ pub(super) enum Purpose {
     Undo,
     /// Deletes its past.
     Forget,
-    /// An undo or clone among masters of an earlier release, which allow no other.
+    /// An unfinished undo or clone in the tables of an earlier release, which allow no other.
     Alone,
 }
 

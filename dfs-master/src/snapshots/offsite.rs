@@ -1,17 +1,13 @@
 //! Gives each off-site backup to one machine, and raises the alarms about them.
 
 use super::{requests, state::SnapshotState};
-use crate::leader_base::TRASH_LEVEL;
 use dfs_host::{
     report::{Problem, printable},
     task,
 };
 use dfs_meta::{
     history::pins::PinChange,
-    tables::{
-        rows::{OffsiteRow, TrashRow},
-        txn::Rows,
-    },
+    tables::{rows::OffsiteRow, txn::Rows},
 };
 use dfs_proto::{
     error::FsError,
@@ -61,15 +57,7 @@ pub(crate) async fn change(
         }
         OffsiteChange::Renew(token) => renew(snapshots, token, None)?,
         OffsiteChange::Advance(token, progress) => renew(snapshots, token, Some(progress))?,
-        change => {
-            if matches!(
-                change,
-                OffsiteChange::Options(_) | OffsiteChange::Finish(..)
-            ) {
-                snapshots.require_all(details(snapshots)?.is_some(), TRASH_LEVEL)?;
-            }
-            snapshots.change_pins(PinChange::Offsite(change)).await?;
-        }
+        change => snapshots.change_pins(PinChange::Offsite(change)).await?,
     }
     let abandoned = Vec::new();
     Ok(snapshots
@@ -108,12 +96,10 @@ fn renew(
     Ok(())
 }
 
-/// The options and the upkeep, once all masters can store them.
-pub(crate) fn details(snapshots: &SnapshotState) -> Result<Option<OffsiteDetails>, FsError> {
-    let view = snapshots.reader.view_tables();
-    let row = view.row::<OffsiteRow>(())?;
-    let is_known = snapshots.require_all(row.is_some() || view.has::<TrashRow>(())?, TRASH_LEVEL);
-    Ok(is_known.ok().map(|()| row.unwrap_or_default().0))
+/// The options and the upkeep.
+pub(crate) fn details(snapshots: &SnapshotState) -> Result<OffsiteDetails, FsError> {
+    let row = snapshots.reader.view_tables().row::<OffsiteRow>(())?;
+    Ok(row.unwrap_or_default().0)
 }
 
 /// The progress of the running backup.

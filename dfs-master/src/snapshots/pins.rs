@@ -33,11 +33,8 @@ impl SnapshotState {
         Ok(pins::row(&self.reader.view_tables())?)
     }
 
-    /// Logs a change. The first one waits for every member, because an earlier build would expire a
-    /// pinned snapshot (M10).
+    /// Logs a change.
     pub async fn change_pins(&self, change: PinChange) -> Result<(), FsError> {
-        let exists = self.reader.view_tables().has::<PinsRow>(())?;
-        self.require_all(exists, crate::leader_base::UPKEEP_LEVEL)?;
         self.raise_format()?;
         self.change_history(HistoryChange::Pin(change)).await
     }

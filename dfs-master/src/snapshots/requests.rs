@@ -113,46 +113,6 @@ pub(crate) async fn list(
     listed.await
 }
 
-/// Forgets a subject, also in the earlier directories of its path.
-pub(crate) async fn forget_subject(
-    snapshots: Arc<SnapshotState>,
-    subject: Subject,
-) -> Result<(u64, u64), FsError> {
-    let claimed = claim(&snapshots, &subject).await?;
-    let Subject { directory, name } = subject;
-    let mut places = Vec::new();
-    if let Some(path) = crate::leader_base::paths::of_directories(&snapshots, vec![directory])
-        .await?
-        .get(&directory)
-    {
-        let names = path
-            .split(|byte| *byte == b'/')
-            .filter(|name| !name.is_empty());
-        let path = names.map(Name::new).collect::<Result<Vec<_>, _>>()?;
-        let found = snapshots.scan(move |reader| {
-            Ok(earlier::directories(
-                &reader.view_tables(),
-                InodeId::ROOT,
-                &path,
-            )?)
-        });
-        places = found.await?;
-    }
-    // The directory may have moved since the caller found it.
-    places.retain(|(_, snapshots)| snapshots.end < u32::MAX);
-    places.insert(0, (directory, 0..u32::MAX));
-    let forgotten = forget(
-        (snapshots, claimed),
-        places,
-        name,
-        &Asker::privileged(),
-        drop,
-    )
-    .await?
-    .forgotten;
-    Ok((forgotten.files, forgotten.bytes))
-}
-
 /// Deletes the versions that [`Search::new`] describes. The work continues if the caller leaves.
 async fn forget(
     (snapshots, claimed): (Arc<SnapshotState>, Claimed),

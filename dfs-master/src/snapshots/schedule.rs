@@ -1,10 +1,7 @@
 //! Takes and expires snapshots, collects the versions that none contains, and builds the index of changes.
 
 use super::{offsite, pace::Pace, pins, shedding::Shedder, state::SnapshotState};
-use crate::{
-    folder,
-    leader_base::{SIZE_LEVEL, TRASH_LEVEL},
-};
+use crate::folder;
 use dfs_meta::{
     command::HistoryChange,
     history::{expiry::Sweep, pins::PinChange, retention::squeezed},
@@ -53,11 +50,10 @@ impl Schedule {
         rotated.and(indexed).and(switched).and(shed)
     }
 
-    /// Opens the trash once all masters have it (M10), and closes it while removals must free their rows.
+    /// Opens the trash, and closes it while removals must free their rows.
     async fn switch_trash(&self, snapshots: &SnapshotState) -> Result<(), FsError> {
         let row = snapshots.reader.view_tables().row::<TrashRow>(())?;
-        let is_known = row.is_some()
-            || self.is_marked_indexed && snapshots.require_all(false, TRASH_LEVEL).is_ok();
+        let is_known = row.is_some() || self.is_marked_indexed;
         let is_open = !snapshots.are_snapshots_paused()?;
         if is_known && row.map(|row| row.is_open) != Some(is_open) {
             snapshots
@@ -67,14 +63,11 @@ impl Schedule {
         Ok(())
     }
 
-    /// Builds the index of changes, once all masters maintain it (M10) and while they have room.
+    /// Builds the index of changes while the masters have room.
     async fn index(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
         let until = snapshots.now() + SLICE / 2;
         for _ in 0..STEPS_MAX {
             let row = snapshots.reader.view_tables().row::<IndexRow>(())?;
-            if snapshots.require_all(row.is_some(), SIZE_LEVEL).is_err() {
-                break;
-            }
             if !self.is_marked_indexed && !snapshots.space.reserve.lock().read_only() {
                 folder::mark_indexed(&*snapshots.host.disk)
                     .map_err(super::requests::unavailable)?;

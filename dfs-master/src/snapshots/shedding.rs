@@ -4,11 +4,7 @@ use super::{pace::Pace, state::SnapshotState};
 use crate::space::{Room, is_full_alone};
 use dfs_meta::{
     history::space::{Census, SpaceChange},
-    tables::{
-        key::all,
-        level::{self, Level},
-        txn::Rows,
-    },
+    tables::{key::all, txn::Rows},
 };
 use dfs_proto::{error::FsError, id::InodeId, service::EvictionCause};
 use std::{collections::BTreeSet, time::Duration};
@@ -47,10 +43,6 @@ impl Shedder {
         pace: &mut Pace,
         until: Duration,
     ) -> Result<(), FsError> {
-        if !level::has(&snapshots.reader.view_tables(), Level::SHEDDING)? {
-            self.lacks_payer = true;
-            return Ok(());
-        }
         // Without the room of the last deletions, a cause would pay twice, and then whole snapshots.
         if self.census.is_none() && snapshots.is_master_low()? && !pace.settle(snapshots).await? {
             return Ok(());

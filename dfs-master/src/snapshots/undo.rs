@@ -49,10 +49,9 @@ pub(crate) async fn request(
     inherit(snapshots).await?;
     let is_new = || Ok::<_, FsError>(result(snapshots, token)?.is_none());
     if snapshots.claims.counted(token).is_none() && is_new()? {
-        let purpose = match (snapshots.bound_commands().await?, mode) {
-            (false, _) => Purpose::Alone,
-            (true, Mode::Clone(_)) => Purpose::Clone,
-            (true, Mode::Restore | Mode::Dry) => Purpose::Undo,
+        let purpose = match mode {
+            Mode::Clone(_) => Purpose::Clone,
+            Mode::Restore | Mode::Dry => Purpose::Undo,
         };
         let claim = Claim::new(purpose, request.subject.clone(), Some(token));
         if let Some(claimed) = snapshots

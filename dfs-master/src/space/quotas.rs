@@ -3,7 +3,7 @@
 use super::{recount::count_at_once, state::SpaceState};
 use crate::leader_base::paths;
 use dfs_meta::{
-    command::{Act, Level, QuotaRuleChange},
+    command::{Act, QuotaRuleChange},
     quota::defaults,
     reader::QuotaRow,
 };
@@ -117,7 +117,6 @@ pub(crate) async fn set_default(
         let why = "it has no default quota; `dfs quota list` shows which directories have";
         return Err(FsError::Invalid(why.to_owned()));
     }
-    space.log_level(Level::QUOTA_RULES).await?;
     change(
         space,
         Act::QuotaRule(directory, QuotaRuleChange::Each(each)),

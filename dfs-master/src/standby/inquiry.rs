@@ -2,15 +2,12 @@
 //!
 //! A replaced master must ask, because its minions poll another address.
 
-use dfs_proto::wire::MACHINES_REVISION;
 use dfs_proto::{
     id::FilesystemId,
     log::{Kept, LogReceipt, StandbyFile},
     minion::Registration,
     service::MinionClient,
-    wire::{
-        Address, Client, GROUP_REVISION, Greeting, Keyring, Revised, ServiceKind, dial_as, within,
-    },
+    wire::{Address, Client, Greeting, Keyring, ServiceKind, dial_as, within},
 };
 use dfs_trust::{Authority, IdentityId, Principal, Role};
 use std::net::SocketAddr;
@@ -41,14 +38,14 @@ async fn dial(
     filesystem: FilesystemId,
     keyring: &Keyring,
     patience: Duration,
-) -> Option<(Address, Revised<MinionClient>)> {
+) -> Option<(Address, MinionClient)> {
     let at: Address = minion.addresses.first()?.parse().ok()?;
     let greeting = Greeting {
         service: ServiceKind::Minion,
         filesystem: Some(filesystem),
     };
     let dialed = dial_as(keyring, &at, &greeting, patience).await.ok()?;
-    Some((at, Revised::over(dialed.link)))
+    Some((at, MinionClient::over(dialed.link)))
 }
 
 /// The lineage below which a minion ignores masters (M4); `None` if it does not say.
@@ -58,8 +55,7 @@ pub async fn lineage_of(
     keyring: &Keyring,
     patience: Duration,
 ) -> Option<u64> {
-    let (_, link) = dial(minion, filesystem, keyring, patience).await?;
-    let client = (link.revision >= GROUP_REVISION).then_some(link.client)?;
+    let (_, client) = dial(minion, filesystem, keyring, patience).await?;
     client.lineage(within(patience)).await.ok()?.ok()
 }
 
@@ -72,7 +68,7 @@ impl Testimony {
         patience: Duration,
     ) -> Option<Testimony> {
         let asking = async {
-            let (at, Revised { client, .. }) = dial(minion, filesystem, keyring, patience).await?;
+            let (at, client) = dial(minion, filesystem, keyring, patience).await?;
             let copy = client.standby(within(patience)).await.ok()?.ok()??;
             let is_intact = copy.filesystem == filesystem && copy.damage.is_none();
             is_intact.then_some(Testimony {
@@ -114,7 +110,9 @@ pub(super) async fn summon(
     .ok()?
     .link;
     let own = SocketAddr::new(link.local_ip()?.to_canonical(), port).to_string();
-    let link = Some(Revised::<MinionClient>::over(link))
-        .filter(|link| link.revision >= MACHINES_REVISION)?;
-    link.client.summon(within(patience), own).await.ok()?.ok()
+    MinionClient::over(link)
+        .summon(within(patience), own)
+        .await
+        .ok()?
+        .ok()
 }

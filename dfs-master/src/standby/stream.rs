@@ -7,10 +7,7 @@ use super::{
     state::StandbyState,
 };
 use crate::raft::{GroupError, Kinship};
-use dfs_meta::{
-    command::{Act, BackupChange},
-    tables::level::{self, Level},
-};
+use dfs_meta::command::{Act, BackupChange};
 use dfs_proto::{
     error::FsError,
     id::{BlockId, MinionId},
@@ -208,15 +205,12 @@ pub(crate) async fn backup(
     })
 }
 
-/// Logs a change of the blocks that backups retain, once all masters can apply it (M10).
+/// Logs a change of the blocks that backups retain.
 pub(crate) async fn change_backups(
     standby: &StandbyState,
     change: BackupChange,
 ) -> Result<(), FsError> {
-    if level::has(&standby.reader.view_tables(), Level::BACKUPS)? {
-        standby.act(Act::Backup(change)).await?;
-    }
-    Ok(())
+    standby.act(Act::Backup(change)).await.map(drop)
 }
 
 /// Has moved bytes retained from before the image on (D8). Blocks from after the image are then exempted.

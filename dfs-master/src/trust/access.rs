@@ -54,11 +54,6 @@ impl Access {
         self.0.caller.principal()
     }
 
-    /// Whether the caller may make the calls of every role.
-    pub fn is_unrestricted(&self) -> bool {
-        matches!(self.0.caller, Caller::Local { .. } | Caller::Open)
-    }
-
     /// The caller's rights at this moment.
     pub fn rights(&self) -> Rights {
         *self.0.shared.rights.lock()

@@ -63,8 +63,7 @@ pub(crate) fn admit_undo(
     request: &AdminRequest,
 ) -> Result<(), FsError> {
     let directory = match request {
-        AdminRequest::Undo { request }
-        | AdminRequest::UndoAs {
+        AdminRequest::UndoAs {
             request,
             is_dry: false,
             ..

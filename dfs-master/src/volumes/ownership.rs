@@ -5,7 +5,7 @@
 
 use crate::{leader::Leader, leader_base::paths};
 use dfs_meta::{
-    command::{Act, Claim, Level, VolumeChange},
+    command::{Act, Claim, VolumeChange},
     tables::{
         rows::{Holder, VolumeRow},
         txn::{Rows, View},
@@ -28,7 +28,7 @@ pub(crate) async fn serve(
     call: VolumeCall,
 ) -> Result<Logged<Vec<Tenure>>, FsError> {
     // The drivers take this error for an upgrade in progress.
-    let logged = leader.log_level(Level::VOLUMES).await;
+    let logged = leader.require_latest_level().await;
     logged.map_err(|error| match error {
         FsError::Invalid(_) => FsError::NotPermitted,
         other => other,

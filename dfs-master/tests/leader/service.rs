@@ -97,21 +97,53 @@ fn made(logged: Logged<Changed>) -> InodeId {
     }
 }
 
-async fn register(control: &ControlClient, number: u32) -> Registered {
-    let registration = Registration {
+fn registration(number: u32, build: &str) -> Registration {
+    Registration {
         filesystem: None,
         minion: None,
         addresses: vec![format!("memory:minion-{number}")],
         host: format!("host-{number}"),
         rack: String::new(),
-        build: "test".to_owned(),
+        build: build.to_owned(),
         disks: vec![disk(number)],
+    }
+}
+
+async fn register(control: &ControlClient, number: u32) -> Registered {
+    let registered = control.register(within(SOON), registration(number, "0.6.0 (test)"), false);
+    registered.await.expect("called").expect("registered")
+}
+
+#[tokio::test]
+async fn a_minion_before_the_previous_release_is_refused_and_such_a_mount_raises_an_alarm() {
+    let data = tempfile::tempdir().expect("a folder");
+    let served = Served::start(data.path(), "too-old").await;
+    let (control, master): (ControlClient, MasterClient) =
+        (served.client().await, served.client().await);
+    let (admin, old): (AdminClient, _) = (served.client().await, "0.5.0 (fc74d0f4)");
+    let refused = control
+        .register(within(SOON), registration(1, old), false)
+        .await;
+    let why = refused.expect("called").expect_err("refused").to_string();
+    assert!(why.contains("upgrade all machines to 0.6.0 first"), "{why}");
+    let health = dfs_proto::mount::MountHealth {
+        point: "/mnt/dfs".to_owned(),
+        build: old.to_owned(),
+        ..Default::default()
     };
-    control
-        .register(within(SOON), registration, false)
+    let described = master.describe_mount(within(SOON), session(&master).await, health);
+    described.await.expect("called").expect("recorded");
+    let status = admin
+        .status(within(SOON))
         .await
         .expect("called")
-        .expect("registered")
+        .expect("answered");
+    assert!(status.minions.is_empty());
+    let alarms = format!("{:?}", status.alarms);
+    assert!(
+        alarms.contains("/mnt/dfs") && alarms.contains("before 0.6.0"),
+        "{alarms}"
+    );
 }
 
 #[tokio::test]

@@ -6,9 +6,10 @@ use dfs_master::service::{AdminService, MasterService};
 use dfs_meta::history::turns::running;
 use dfs_proto::{
     change::{Change, Make},
+    error::FsError,
     id::InodeId,
     service::{
-        Admin, Asker, Retention, Subject, UndoRefusal, UndoReport, UndoRequest, UndoScope,
+        Admin, Asker, Erasing, Retention, Subject, UndoRefusal, UndoReport, UndoRequest, UndoScope,
         UndoState,
     },
     time::Timestamp,
@@ -30,6 +31,17 @@ fn subject(text: &str) -> Subject {
     Subject {
         directory: ROOT,
         name: Some(name(text)),
+    }
+}
+
+/// Deletes the past of a name, and returns the number of its files.
+async fn forget(service: &MasterService, old: &str, token: u64) -> Result<u64, FsError> {
+    loop {
+        let asker = Asker::privileged();
+        let polled = admin(service).poll_erase(within(SOON), asker, subject(old), vec![], token);
+        if let Erasing::Done(erased) = polled.await? {
+            return Ok(erased.forgotten.files);
+        }
     }
 }
 
@@ -105,13 +117,7 @@ async fn undo_forget_and_expiry_pass_a_clone_that_then_survives_a_restart() {
     cloning.abort();
 
     assert_eq!(job(admin(&service), 101, "file", None).await.files, 1);
-    let forget = admin(&service).forget_as(
-        within(SOON),
-        Asker::privileged(),
-        subject("secret"),
-        Vec::new(),
-    );
-    assert_eq!(forget.await.unwrap().files, 1);
+    assert_eq!(forget(&service, "secret", 102).await.unwrap(), 1);
     admin(&service)
         .set_retention(within(SOON), Retention::NONE)
         .await
@@ -131,13 +137,8 @@ async fn undo_forget_and_expiry_pass_a_clone_that_then_survives_a_restart() {
 
     let service = world.restart(service).await;
     // A forget of the source either waits for the clone's end, or is refused.
-    let forget = admin(&service).forget_as(
-        within(SOON),
-        Asker::privileged(),
-        subject("tree"),
-        Vec::new(),
-    );
-    assert!(forget.await.is_err() || service.leader.reader.lookup(ROOT, &name("100")).is_ok());
+    let forgotten = forget(&service, "tree", 103).await;
+    assert!(forgotten.is_err() || service.leader.reader.lookup(ROOT, &name("100")).is_ok());
     let report = job(admin(&service), 100, "tree", Some(ROOT)).await;
     assert_eq!((report.directories, report.failure), (1 << DOUBLINGS, None));
     assert!(service.leader.snapshots.pins().unwrap().jobs.is_empty());

@@ -5,6 +5,7 @@
 
 pub mod ancestors;
 pub mod damage;
+mod earlier;
 pub mod key;
 pub mod level;
 pub mod past;

@@ -13,6 +13,8 @@ pub trait Row: Serialize + DeserializeOwned {
 
     /// The version that this build writes.
     const VERSION: u8 = 1;
+    /// The bytes that complete each earlier version; `earlier/rows` lists them.
+    const EARLIER: &'static [&'static [u8]] = &[];
 
     /// The row type's name, for messages.
     const WHAT: &'static str;
@@ -27,8 +29,8 @@ pub trait Row: Serialize + DeserializeOwned {
 
     /// Decodes a row whose `version` is older than [`Row::VERSION`].
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        let _ = (version, bytes);
-        None
+        let end = Self::EARLIER.get(usize::from(version.checked_sub(1)?))?;
+        whole(&[bytes, end].concat())
     }
 }
 
@@ -52,11 +54,6 @@ pub fn encode<R: Row>(row: &R, into: Vec<u8>) -> Vec<u8> {
     let mut into = into;
     into.push(row.version());
     postcard::to_extend(row, into).expect("encoding a row into memory cannot fail")
-}
-
-/// Decodes an older row by appending `end`, the encoding of the fields added since.
-pub fn with_end<R: Row>(bytes: &[u8], end: &[u8]) -> Option<R> {
-    whole(&[bytes, end].concat())
 }
 
 fn whole<R: Row>(bytes: &[u8]) -> Option<R> {

@@ -20,7 +20,7 @@ use dfs_proto::{
     payload::Gathered,
     service::{BlockBytes, ControlClient},
     timing::Timing,
-    wire::{Address, COLD_REVISION, Pool, Revised, SOURCES_REVISION, within},
+    wire::{Address, Pool, within},
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -47,7 +47,7 @@ const BUILT_IDLE_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Links {
     pub(super) store: Arc<Store>,
     appender: Arc<Appender>,
-    control: Pool<Revised<ControlClient>>,
+    control: Pool<ControlClient>,
     master: watch::Receiver<Option<Master>>,
     calls: Semaphore,
     /// The minions to ask last, each with the end of that.
@@ -74,10 +74,8 @@ impl Links {
         }
     }
 
-    /// Returns the default for a master before this revision.
-    async fn call<T: Default, Reply: Future<Output = Result<Result<T, FsError>, RpcError>>>(
+    async fn call<T, Reply: Future<Output = Result<Result<T, FsError>, RpcError>>>(
         &self,
-        revision: u8,
         call: impl FnOnce(ControlClient, MinionId) -> Reply,
     ) -> Result<T, BlockError> {
         let master = self
@@ -89,10 +87,7 @@ impl Links {
         let calling = async {
             let _turn = self.calls.acquire().await;
             let link = self.control.control(&peer).await.map_err(unavailable)?;
-            if link.revision < revision {
-                return Ok(T::default());
-            }
-            let reply = call(link.client, master.minion).await;
+            let reply = call(link, master.minion).await;
             reply
                 .inspect_err(|_| self.control.reset(&peer))
                 .map_err(unavailable)?
@@ -109,9 +104,7 @@ impl Links {
         let ask = |client: ControlClient, own| async move {
             client.stripe(within(MASTER_TIMEOUT), own, subject).await
         };
-        self.call(COLD_REVISION, ask)
-            .await?
-            .ok_or(BlockError::NotHere(subject))
+        self.call(ask).await?.ok_or(BlockError::NotHere(subject))
     }
 
     /// The other holders of a source of this minion's compaction. A slow master must not waste that work.
@@ -124,7 +117,7 @@ impl Links {
         let until = Instant::now() + Timing::DEFAULT.session;
         loop {
             let next = Instant::now() + MASTER_TIMEOUT;
-            match self.call(SOURCES_REVISION, ask).await {
+            match self.call(ask).await {
                 Err(_) if next < until => sleep_until(next).await,
                 answer => return answer,
             }
@@ -136,7 +129,7 @@ impl Links {
         let send = |client: ControlClient, own| async move {
             client.stripe_news(within(MASTER_TIMEOUT), own, news).await
         };
-        self.call(COLD_REVISION, send).await
+        self.call(send).await
     }
 
     pub(super) fn is_own(&self, source: &ShardSource) -> bool {
@@ -290,8 +283,7 @@ impl Links {
                 .await
             }
             None => {
-                link.client
-                    .read(within(limit), capability, shard, start, end)
+                link.read(within(limit), capability, shard, start, end)
                     .await
             }
         };

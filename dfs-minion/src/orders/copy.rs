@@ -19,7 +19,7 @@ use dfs_proto::{
     extent::{BLOCK_BYTES_MAX, PIECE_BYTES_MAX},
     id::{BlockId, InodeId, MinionId, SessionId},
     service::{BlockBytes, GivenUp, MinionClient},
-    wire::{Address, ExpectedMinion, Revised, within},
+    wire::{Address, ExpectedMinion, within},
 };
 use futures::future::OptionFuture;
 use std::{
@@ -343,7 +343,7 @@ fn check(answer: BlockBytes, at: u32, length: u32) -> Result<(Vec<Piece>, Bytes)
 impl Source for Sources<'_> {
     async fn given_up(&mut self) -> Result<GivenUp, CopyError> {
         let (block, capability) = (self.block, &self.capability.clone());
-        let ask = |Revised { client, .. }: Revised<MinionClient>| async move {
+        let ask = |client: MinionClient| async move {
             let asked = client.given_up(within(ANSWER_MAX), capability.clone(), block);
             let answer = asked.await.map_err(|error| error.to_string())?;
             answer.map_err(|error| error.to_string())
@@ -355,7 +355,7 @@ impl Source for Sources<'_> {
         let (block, capability) = (self.block, &self.capability.clone());
         let pace = &self.appender.store.pace;
         pace.share_link((end - at) as usize).await;
-        let ask = |link: Revised<MinionClient>| async move {
+        let ask = |link: MinionClient| async move {
             let asked = fetch(pace, link, ANSWER_MAX, capability.clone(), block, (at, end));
             match asked.await.map_err(|error| error.to_string())? {
                 Ok(answer) => check(answer, at, length).map(Some),
@@ -391,7 +391,7 @@ impl<'a> Sources<'a> {
         let (block, capability) = (self.block, &self.capability.clone());
         let (pace, is_damaged) = (&self.appender.store.pace, &AtomicBool::new(false));
         pace.share_link((end - start) as usize).await;
-        let ask = |link: Revised<MinionClient>| async move {
+        let ask = |link: MinionClient| async move {
             let asked = fetch(
                 pace,
                 link,
@@ -428,7 +428,7 @@ impl<'a> Sources<'a> {
     async fn first<T, Answer: Future<Output = Result<T, String>>>(
         &mut self,
         at: u32,
-        ask: impl Fn(Revised<MinionClient>) -> Answer,
+        ask: impl Fn(MinionClient) -> Answer,
     ) -> Result<T, CopyError> {
         let (mut errors, mut responded) = (Vec::new(), false);
         for _ in 0..self.minions.len() {

@@ -1,4 +1,4 @@
-//! The names that a change affects, and its forms for earlier masters.
+//! The names that a change affects, and its special forms.
 
 use super::{Change, Remover, RenameMode};
 use crate::{id::InodeId, name::Name};
@@ -62,28 +62,6 @@ impl Change {
                 ..
             } => Some(*inode),
             _ => None,
-        }
-    }
-
-    /// The same change in a form that a master of this protocol revision decodes.
-    pub fn for_revision(&self, revision: u8) -> Change {
-        match self {
-            Change::Remove {
-                parent,
-                name,
-                is_directory,
-                ..
-            } if revision == 0 => Change::removal(*parent, name.clone(), *is_directory, None),
-            _ => self.clone(),
-        }
-    }
-
-    /// Makes all origins equal, for a master that would take each for another command.
-    pub fn clear_origin(&mut self) {
-        if let Change::Remove { remover, .. } = self
-            && remover.origin().is_some()
-        {
-            remover.command = Remover::with_origin(remover.command, 0);
         }
     }
 }

@@ -9,7 +9,7 @@ pub const PROGRAM_BYTES_MAX: usize = 15;
 /// The command that removed a name: one line of a shell, or a run of removals by another program.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Remover {
-    /// Identifies the command among those of all clients. From revision 11, its last 24 bits may
+    /// Identifies the command among those of all clients. Its last 24 bits may
     /// have the [origin](Remover::origin) instead.
     pub command: u64,
     /// The time of the process's first removal, by the client's estimate of the master's clock (N7). Except

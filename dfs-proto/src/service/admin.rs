@@ -2,10 +2,9 @@
 //! backups.
 
 use super::{
-    ClusterEvent, ColdRule, ColdSetting, Condition, DiffPage, DiffRequest, Erased, Erasing, Facts,
-    Fleet, Hindrances, Holders, LastCopies, Leave, Occupancy, Offsite, OffsiteChange,
-    OffsiteDetails, OffsiteProgress, PolicyStatus, QuotaRule, QuotaStatus, Removals, Status,
-    UsagePart, UsageRequest, Wanted,
+    ClusterEvent, ColdRule, ColdSetting, Condition, DiffPage, DiffRequest, Erasing, Facts, Fleet,
+    Hindrances, Holders, LastCopies, Leave, Offsite, OffsiteChange, OffsiteDetails, PolicyStatus,
+    QuotaRule, QuotaStatus, Removals, Status, UsagePart, UsageRequest, Wanted,
 };
 use crate::{
     activity::{Overview, UserLoad},
@@ -17,11 +16,10 @@ use crate::{
     name::Name,
     service::check::{BlockRecord, LossCursor, LostFiles, TablesCheck, TablesCheckRequest},
     service::history::{
-        Asker, Forgotten, PastEntries, Retention, Snapshots, Subject, UndoAnswer, UndoRequest,
-        UndoState,
+        Asker, PastEntries, Retention, Snapshots, Subject, UndoAnswer, UndoRequest,
     },
     service::locator::GroupStatus,
-    service::space::{BackupSpace, CauseSpace, DirectorySpace, Eviction, SnapshotSpace},
+    service::space::{CauseSpace, DirectorySpace, Eviction, SnapshotSpace},
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing},
 };
@@ -32,7 +30,9 @@ use std::time::Duration;
 /// The maximum number of inodes in one request.
 pub const INODES_PER_QUESTION_MAX: u32 = 1024;
 
-/// The calls that operators make to a master.
+/// The calls that operators make to a master. Each also has a row in `admin_calls` of dfs-host.
+///
+/// Calls are encoded by position, so a retired one leaves a stub. An `asker` limits a call to the permissions of a user.
 #[tarpc::service(derive = [Serialize, Deserialize])]
 pub trait Admin {
     /// The state of the cluster.
@@ -117,38 +117,32 @@ pub trait Admin {
     /// Sets the retention, and expires the snapshots beyond it.
     async fn set_retention(retention: Retention) -> Result<(), FsError>;
 
+    /// Retired.
+    async fn retired_history() -> Result<(), FsError>;
+
+    /// Retired.
+    async fn retired_undo() -> Result<(), FsError>;
+
+    /// Retired.
+    async fn retired_forget() -> Result<(), FsError>;
+
     /// The versions of a name, or a page of a directory's removed names after `after`.
-    async fn history(subject: Subject, after: Option<Name>) -> Result<PastEntries, FsError>;
-
-    /// Starts an undo unless its token is known, and returns its progress within a second. The
-    /// undo continues without the caller, also under a new leader.
-    async fn undo(request: UndoRequest) -> Result<UndoState, FsError>;
-
-    /// Deletes a subject's removed files and old contents from all snapshots. Returns the number
-    /// of files and their old bytes.
-    async fn forget(subject: Subject) -> Result<(u64, u64), FsError>;
-
-    /// Like `history`, within the permissions of a user.
     async fn history_as(
         asker: Asker,
         subject: Subject,
         after: Option<Name>,
     ) -> Result<PastEntries, FsError>;
 
-    /// Like `undo`, within the permissions of a user. A dry run changes nothing.
+    /// Starts an undo unless its token is known, and returns its progress within a second. The
+    /// undo continues without the caller, also under a new leader. A dry run changes nothing.
     async fn undo_as(
         asker: Asker,
         request: UndoRequest,
         is_dry: bool,
     ) -> Result<UndoAnswer, FsError>;
 
-    /// Like `forget`; a user forgets only its own files. If the subject's name is a removed
-    /// directory, `below` may name a path in it.
-    async fn forget_as(
-        asker: Asker,
-        subject: Subject,
-        below: Vec<Name>,
-    ) -> Result<Forgotten, FsError>;
+    /// Retired.
+    async fn retired_forget_as() -> Result<(), FsError>;
     /// The space that only snapshots hold.
     async fn snapshot_space() -> Result<SnapshotSpace, FsError>;
 
@@ -167,7 +161,7 @@ pub trait Admin {
     /// The paths of the directories with `--snapshots none`.
     async fn exclusions() -> Result<Vec<Bytes>, FsError>;
 
-    /// Describes all masters. This and the following calls need revision 2.
+    /// Describes all masters.
     async fn masters() -> Result<GroupStatus, FsError>;
 
     /// Makes this member the leader. The link ends soon afterwards, unless it leads already.
@@ -176,7 +170,7 @@ pub trait Admin {
     /// Removes a member other than the leader from the group.
     async fn remove_master(member: u32) -> Result<(), FsError>;
 
-    /// Describes all machines. This and the following calls need revision 4.
+    /// Describes all machines.
     async fn fleet() -> Result<Fleet, FsError>;
 
     /// Begins or ends a machine's absence. A minion may do that for its own machine, for up to an hour.
@@ -191,8 +185,7 @@ pub trait Admin {
     /// Records a complete backup and the time until the next; `None` ends the schedule.
     async fn expect_backup(within: Option<Duration>) -> Result<(), FsError>;
 
-    /// Describes the cluster's health. Sessions are costly to list. This and the following calls
-    /// need revision 8.
+    /// Describes the cluster's health. Sessions are costly to list.
     async fn condition(lists_sessions: bool) -> Result<Condition, FsError>;
 
     /// The data that only these minions have. Unless they `leave`, only the data that they cannot
@@ -209,8 +202,8 @@ pub trait Admin {
     /// Removes the name of a snapshot.
     async fn remove_snapshot(name: Name) -> Result<(), FsError>;
 
-    /// Like `forget_as`, with the effect on named snapshots.
-    async fn erase(asker: Asker, subject: Subject, below: Vec<Name>) -> Result<Erased, FsError>;
+    /// Retired.
+    async fn retired_erase() -> Result<(), FsError>;
 
     /// Like `undo_as` with [`UndoScope::At`](super::UndoScope::At). The copy gets the request's new
     /// name in the directory `to` once it is whole.
@@ -229,20 +222,21 @@ pub trait Admin {
     /// The paths of the directories with a rule about cold data.
     async fn cold_rules() -> Result<Vec<(Bytes, ColdRule)>, FsError>;
 
-    /// Returns the next sums of a tree within a second, and begins the walk if it is unknown. This and the
-    /// following calls need revision 10.
+    /// Returns the next sums of a tree within a second, and begins the walk if it is unknown.
     async fn usage(asker: Asker, request: UsageRequest) -> Result<UsagePart, FsError>;
 
     /// The entries to which this leader has passed on quotas and policies; `None` if no tree awaits that.
     async fn propagated() -> Result<Option<u64>, FsError>;
 
-    /// The members that do not keep up, each with its progress or error. Since revision 10.
+    /// The members that do not keep up, each with its progress or error.
     async fn masters_behind() -> Result<Vec<(u32, String)>, FsError>;
 
     /// Begins or continues a comparison of two instants.
     async fn diff(asker: Asker, request: DiffRequest) -> Result<DiffPage, FsError>;
 
-    /// Like `erase`, but replies within about a second. Repeat it with the same token until it is done.
+    /// Deletes a subject's removed files and old contents from all snapshots; a user deletes only its own. If the
+    /// subject's name is a removed directory, `below` may name a path in it. The reply comes within about a second.
+    /// Repeat the call with the same token until it is done.
     async fn poll_erase(
         asker: Asker,
         subject: Subject,
@@ -250,54 +244,53 @@ pub trait Admin {
         token: u64,
     ) -> Result<Erasing, FsError>;
 
-    /// The notes on disks, each with its minion and path. Since revision 11.
+    /// The notes on disks, each with its minion and path.
     async fn disk_notes() -> Result<Vec<(MinionId, String, crate::minion::DiskNote)>, FsError>;
 
-    /// The options and upkeep of off-site backups; `None` until all masters can store them. Since revision 11.
+    /// The options and upkeep of off-site backups. They are always present.
     async fn offsite_details() -> Result<Option<OffsiteDetails>, FsError>;
 
-    /// The progress of the running off-site backup. Since revision 11.
-    async fn offsite_progress() -> Result<Option<OffsiteProgress>, FsError>;
+    /// Retired.
+    async fn retired_offsite_progress() -> Result<(), FsError>;
 
-    /// The size of the files, and the number of full quotas. Reads all quotas. Since revision 12.
-    /// It first tries the disks of the minions and of a lone master, which can take 25 s.
-    async fn occupancy() -> Result<Occupancy, FsError>;
+    /// Retired.
+    async fn retired_occupancy() -> Result<(), FsError>;
 
-    /// The quotas and files with the most old rows. Scans all of them. Since revision 13.
+    /// The quotas and files with the most old rows. Scans all of them.
     async fn snapshot_causes() -> Result<Vec<CauseSpace>, FsError>;
 
-    /// Sets or removes the quota that each subdirectory gets. Since revision 13.
+    /// Sets or removes the quota that each subdirectory gets.
     async fn set_default_quota(directory: InodeId, each: Option<Limits>) -> Result<(), FsError>;
 
-    /// A page of the rules of directories after `after`, ordered by inode id. Since revision 13.
+    /// A page of the rules of directories after `after`, ordered by inode id.
     async fn quota_rules(after: InodeId) -> Result<Vec<QuotaRule>, FsError>;
 
-    /// The holders of an inode. It takes no lock from a silent mount. Since revision 13.
+    /// The holders of an inode. It takes no lock from a silent mount.
     async fn holders(inode: InodeId, is_detailed: bool) -> Result<Holders, FsError>;
 
-    /// Like `history_as`, with the removers. Since revision 13.
+    /// Like `history_as`, with the removers.
     async fn removals(
         asker: Asker,
         subject: Subject,
         after: Option<Name>,
     ) -> Result<Removals, FsError>;
 
-    /// The user whose removals an undo has taken back, if this leader has planned it. Since revision 13.
+    /// The user whose removals an undo has taken back, if this leader has planned it.
     async fn remover(token: u64) -> Result<Option<u32>, FsError>;
 
-    /// The busiest users of all mounts. Since revision 13.
+    /// The busiest users of all mounts.
     async fn users() -> Result<Vec<UserLoad>, FsError>;
 
-    /// Records that the backup of this stream is complete and synced. Since revision 16.
+    /// Records that the backup of this stream is complete and synced.
     async fn confirm_backup(stream: u64) -> Result<(), FsError>;
 
-    /// The space that a recent backup retains, if there is one. Since revision 16.
-    async fn backup_space() -> Result<Option<BackupSpace>, FsError>;
+    /// Retired.
+    async fn retired_backup_space() -> Result<(), FsError>;
 
     /// A page of the files that cannot be read. The minions test the `suspects`, which are blocks or
-    /// shards, and each block that the master doubts. Since revision 16.
+    /// shards, and each block that the master doubts.
     async fn lost_files(from: LossCursor, suspects: Vec<BlockId>) -> Result<LostFiles, FsError>;
 
-    /// The wanted facts that the caller may see. New facts need no further call. Since revision 19.
+    /// The wanted facts that the caller may see. New facts need no further call.
     async fn facts(wanted: Wanted) -> Result<Facts, FsError>;
 }

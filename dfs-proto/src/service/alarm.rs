@@ -14,7 +14,7 @@ pub struct Alarm {
     pub label: AlarmLabel,
 }
 
-/// The facts by which programs distinguish alarms. The default stands for an earlier build's alarm.
+/// The facts by which programs distinguish alarms.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct AlarmLabel {
     /// A name from docs/reference/alarms.md. It is a text, so that a peer can read later kinds.

@@ -20,7 +20,7 @@ pub struct Condition {
     pub named: NamedSnapshots,
     /// The off-site backups, if they are set up.
     pub offsite: Option<Offsite>,
-    /// Cold data; `None` from an earlier build.
+    /// Cold data. It is always present.
     pub cold: Option<ColdStatus>,
 }
 
@@ -113,7 +113,7 @@ pub struct MountStatus {
     pub machine: String,
     /// The state of its session.
     pub state: MountState,
-    /// Its last report. A mount of an earlier build has an empty `build`.
+    /// Its last report. Until the first one, `build` is empty.
     pub health: MountHealth,
     /// The crashes on this mount point, across restarts.
     pub crashes: u64,

@@ -234,8 +234,7 @@ pub trait Consensus {
     /// recipient's vote.
     async fn image(envelope: Envelope, last: Place, part: StreamPart) -> Result<Vote, FsError>;
 
-    /// Exchanges states. `dialed` is the address that the caller has used. A master without a log
-    /// sends no state.
+    /// Returns the state to a master without a log, which sends none of its own.
     async fn exchange(own: Option<MemberState>, dialed: String) -> Result<MemberState, FsError>;
 
     /// Returns the authority with this CA. A follower gives it only to its leader (M13).
@@ -244,7 +243,7 @@ pub trait Consensus {
     /// Stores the leader's next authority durably, for use once the tables name it.
     async fn offer_authority(authority: Secret<String>) -> Result<(), FsError>;
 
-    /// Like `exchange`, with sights. The `padding` tests whether large packets arrive. Since revision 6.
+    /// Exchanges states and sights. `dialed` is the address that the caller has used. The `padding` tests whether large packets arrive.
     async fn confer(
         own: MemberState,
         peer_report: PeerReport,
@@ -252,15 +251,15 @@ pub trait Consensus {
         padding: Payload,
     ) -> Result<(MemberState, PeerReport), FsError>;
 
-    /// A follower's room in bytes, if that is little enough for an alarm. Since revision 10.
+    /// A follower's room in bytes, if that is little enough for an alarm.
     async fn shortage() -> Result<Option<u64>, FsError>;
 
-    /// The bytes of a master's rows, and those by which they can grow. Since revision 12.
+    /// The bytes of a master's rows, and those by which they can grow.
     async fn room() -> Result<(u64, u64), FsError>;
 
-    /// Writes to the log's disk, and syncs. Since revision 12.
+    /// Writes to the log's disk, and syncs.
     async fn try_write() -> Result<(), FsError>;
 
-    /// The addresses that this master advertises after its first. Since revision 12.
+    /// The addresses that this master advertises after its first.
     async fn further_addresses() -> Result<Vec<String>, FsError>;
 }

@@ -38,26 +38,24 @@ pub trait Control {
     /// 2.5 s.
     async fn keep(keep: StandbyRequest) -> Result<StandbyReply, FsError>;
 
-    /// Follows each registration, and each change of a drain. Needs revision 8.
+    /// Follows each registration, and each change of a drain.
     async fn describe(description: Description) -> Result<(), FsError>;
 
-    /// The stripe of a coded block or of a shard, if the minion has a part in it. This and the next call
-    /// need revision 8.
+    /// The stripe of a coded block or of a shard, if the minion has a part in it.
     async fn stripe(minion: MinionId, subject: BlockId) -> Result<Option<StripePlan>, FsError>;
 
     /// Precedes the end of an order about a stripe.
     async fn stripe_news(minion: MinionId, news: StripeNews) -> Result<(), FsError>;
 
-    /// Follows each registration, each change of a disk's note, and reads. Needs revision 11.
+    /// Follows each registration, each change of a disk's note, and reads.
     async fn observe(observation: Observation) -> Result<(), FsError>;
 
-    /// The other minions that serve a block, if the minion's compaction reads it. Needs revision 14.
+    /// The other minions that serve a block, if the minion's compaction reads it.
     async fn block_sources(
         minion: MinionId,
         block: BlockId,
     ) -> Result<Option<BlockSources>, FsError>;
 
-    /// The start of each disk's last complete scrub. Follows each registration and each scrub. Needs
-    /// revision 19.
+    /// The start of each disk's last complete scrub. Follows each registration and each scrub.
     async fn scrubbed(minion: MinionId, disks: Vec<(DiskId, Timestamp)>) -> Result<(), FsError>;
 }

@@ -132,6 +132,8 @@ named! {
         names: Vec<String>,
         /// Makes all daemons try their disks first, which can take 25 s.
         tries_disks: (),
+        /// Says that a command asks, and not a viewer that polls. The leader then wakes no disk of a minion.
+        is_command: (),
         /// Selects the charts.
         charts: ChartQuery,
         /// The number of the first event to omit.

@@ -52,7 +52,7 @@ pub trait Join {
     /// Uses up a token. The same keys may ask again, also of a later leader.
     async fn join(application: Application) -> Result<Admitted, FsError>;
 
-    /// The token's roles that a machine with these identities lacks. Needs revision 4.
+    /// The token's roles that a machine with these identities lacks.
     async fn missing_roles(
         secret: JoinSecret,
         machine: String,

@@ -190,15 +190,16 @@ impl GroupStatus {
 /// The calls that need no leader.
 #[tarpc::service(derive = [Serialize, Deserialize])]
 pub trait Locator {
-    /// Returns this master's knowledge once it differs from `known`, or a second before the deadline.
-    async fn leader(known: Option<Located>) -> Located;
+    /// Retired. It holds the position of a call.
+    async fn retired_leader();
 
     /// Describes all masters.
     async fn masters() -> Result<GroupStatus, FsError>;
 
-    /// Like `leader`, with marks. The leader also answers soon after a change. Since revision 6.
+    /// Returns this master's knowledge once it differs from the known one, or a second before the deadline.
+    /// The leader also answers soon after a change.
     async fn watch(question: Question) -> Outlook;
 
-    /// Names rollbacks, clones and broken links. Since revision 6.
+    /// Names rollbacks, clones and broken links.
     async fn findings() -> Findings;
 }

@@ -125,7 +125,7 @@ pub enum Leave {
     Now(Duration),
     /// Its absence is over.
     Cancelled,
-    /// Like `IfSafe`, but waives the lasting reasons. This and the next variants need revision 8.
+    /// Like `IfSafe`, but waives the lasting reasons.
     IfSafest(Duration),
     /// Like `Planned`, but a restart of its daemons does not end the absence.
     Held(Duration),

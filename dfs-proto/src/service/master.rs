@@ -161,74 +161,74 @@ pub trait Master {
     async fn batch(ticket: Ticket, changes: Vec<Deferred>) -> Result<Logged<Vec<Attr>>, FsError>;
 
     /// Promises that the session caches for at most [`Timing::short_lease`] after each renewal, so
-    /// that its loss delays other sessions less. Needs revision 2.
+    /// that its loss delays other sessions less.
     ///
     /// [`Timing::short_lease`]: crate::timing::Timing::short_lease
     async fn shorten_leases(session: SessionId) -> Result<(), FsError>;
 
     /// Opens and leases inodes that the session is likely to use next, in that order. A retry returns
-    /// the same open inodes. Needs revision 3.
+    /// the same open inodes.
     async fn acquire(
         ticket: Ticket,
         request: Acquisition,
     ) -> Result<Logged<Vec<Acquired>>, FsError>;
 
     /// Lists the session's open inodes above `after`, for a process that resumes the session. Grants
-    /// no lease, and waits for no writer. Needs revision 4.
+    /// no lease, and waits for no writer.
     async fn holdings(session: SessionId, after: InodeId) -> Result<Logged<Holdings>, FsError>;
 
     /// Applies a prefix of late changes, and stores the others for their writers. Each change is
-    /// delivered once and durably, however many sessions send it. Needs revision 5.
+    /// delivered once and durably, however many sessions send it.
     async fn late(session: SessionId, late: Late) -> Result<Option<SetAside>, FsError>;
 
     /// Returns once a majority has confirmed this leader, which then answers the session's queries
     /// of names, attributes and contents without that wait. The session promises to repeat this call
-    /// before it uses such a reply that its lease does not cover (M1). Needs revision 7.
+    /// before it uses such a reply that its lease does not cover (M1).
     async fn confirm(session: SessionId) -> Result<(), FsError>;
 
-    /// Records the health of the mount that has this session. Needs revision 8.
+    /// Records the health of the mount that has this session.
     async fn describe_mount(session: SessionId, health: MountHealth) -> Result<(), FsError>;
 
-    /// Reads a snapshot for a user. This and the next call need revision 8.
+    /// Reads a snapshot for a user.
     async fn past(session: SessionId, request: PastRequest) -> Result<Logged<PastAnswer>, FsError>;
 
     /// Replaces the snapshots that must not expire while the session lasts.
     async fn pin(session: SessionId, snapshots: Vec<u32>) -> Result<Logged<()>, FsError>;
 
     /// Returns the changes for the session's watchers, without waiting. After `None`, the client must
-    /// subscribe again. Needs revision 11.
+    /// subscribe again.
     async fn watch(session: SessionId, request: Watch) -> Result<Option<Notices>, FsError>;
 
-    /// Lists directories. It omits the inodes that it cannot lease at once. Needs revision 11.
+    /// Lists directories. It omits the inodes that it cannot lease at once.
     async fn survey(session: SessionId, request: Survey) -> Result<Logged<Vec<Acquired>>, FsError>;
 
-    /// Replaces the session's distances. Needs revision 11.
+    /// Replaces the session's distances.
     async fn distances(session: SessionId, distances: Distances) -> Result<Logged<()>, FsError>;
 
-    /// Returns the times that reveal a restore. Needs revision 11.
+    /// Returns the times that reveal a restore.
     async fn epoch_times(session: SessionId) -> Result<Logged<EpochTimes>, FsError>;
 
-    /// Whether this client must check its root's permissions as those of user 65534. Needs revision 13.
+    /// Whether this client must check its root's permissions as those of user 65534.
     async fn squashes_root() -> Result<bool, FsError>;
 
-    /// Replaces the busiest users of the session's mount. Needs revision 13.
+    /// Replaces the busiest users of the session's mount.
     async fn report_users(session: SessionId, users: Users) -> Result<(), FsError>;
 
     /// The permissions of a directory. Their lease outlasts changes of its entries, and ends with any
-    /// recall of the directory. Needs revision 15.
+    /// recall of the directory.
     async fn permissions(
         session: SessionId,
         inode: InodeId,
     ) -> Result<Logged<Permissions>, FsError>;
 
-    /// Like `change` for a rename, which may also open `file` if it moves that one. Needs revision 15.
+    /// Like `change` for a rename, which may also open `file` if it moves that one.
     async fn rename_and_open(
         ticket: Ticket,
         change: Change,
         file: InodeId,
     ) -> Result<(Logged<Changed>, Taken), FsError>;
 
-    /// Like `acquire` for reading, but opens and logs nothing. This and the next two calls need revision 17.
+    /// Like `acquire` for reading, but opens and logs nothing.
     async fn preview(
         session: SessionId,
         request: Acquisition,
@@ -250,7 +250,7 @@ pub trait Master {
     ) -> Result<Logged<Vec<Attr>>, FsError>;
 
     /// Reports write leases that the session has `shared`, and long-polls for further ones that `Share`
-    /// events ask for. It acknowledges no event. This and the next call need revision 18.
+    /// events ask for. It acknowledges no event.
     async fn share_ahead(
         session: SessionId,
         shared: Vec<(InodeId, u64)>,
@@ -265,18 +265,17 @@ pub trait Master {
         after: u64,
     ) -> Result<(Logged<Changed>, bool), FsError>;
 
-    /// Like `events`, for a session that has never used a lease for longer than [`BRIEF_LEASE`]. Needs
-    /// revision 19.
+    /// Like `events`, for a session that has never used a lease for longer than [`BRIEF_LEASE`].
     ///
     /// [`BRIEF_LEASE`]: crate::timing::BRIEF_LEASE
     async fn brief_events(session: SessionId, after: u64, seen: u64) -> Result<Events, FsError>;
 
-    /// Inspects or changes the ownership of a volume. A claim may wait for its owner. Needs revision 20.
+    /// Inspects or changes the ownership of a volume. A claim may wait for its owner. A master that is_previous lacks this call.
     async fn volume(session: SessionId, call: VolumeCall) -> Result<Logged<Vec<Tenure>>, FsError>;
 
-    /// Asks the other holders of a file whether they execute it. Needs revision 20.
+    /// Asks the other holders of a file whether they execute it. A master that is_previous lacks this call.
     async fn is_running(session: SessionId, inode: InodeId) -> Result<bool, FsError>;
 
-    /// Reports that the session executes a file, before it acknowledges `LockContended`. Needs revision 20.
+    /// Reports that the session executes a file, before it acknowledges `LockContended`. A master that is_previous lacks this call.
     async fn note_running(session: SessionId, inode: InodeId) -> Result<(), FsError>;
 }

@@ -172,35 +172,33 @@ pub trait Minion {
     /// Without addresses, the minion tries its own disks. With the id 0, it wakes a slow one at most hourly.
     async fn probe(minion: MinionId, addresses: Vec<String>) -> Result<(), String>;
 
-    /// Revision 2. The highest lineage of a group that this minion has followed, or 0.
+    /// The highest lineage of a group that this minion has followed, or 0.
     async fn lineage() -> Result<u64, BlockError>;
 
-    /// Names the caller's address to a minion that has lost its master. This and the next call need
-    /// revision 4.
+    /// Names the caller's address to a minion that has lost its master.
     async fn summon(master: String) -> Result<(), BlockError>;
 
     /// The address of the master that this minion follows, if it has moved.
     async fn master() -> Result<Option<String>, BlockError>;
 
     /// Like `read`, for at most [`RANGES_MAX`] ranges with 1 MiB in all. Fails if one of them does.
-    /// Needs revision 7.
     async fn read_ranges(
         capability: Capability,
         block: BlockId,
         ranges: Vec<(u32, u32)>,
     ) -> Result<Vec<BlockBytes>, BlockError>;
 
-    /// Changes the disk at a path while the minion serves. Needs revision 8.
+    /// Changes the disk at a path while the minion serves.
     async fn change_disk(path: String, change: DiskChange) -> Result<(), DiskRefusal>;
 
     /// The offsets at which the data shards of a coded block begin, each with its holder. A read from that
-    /// minion takes no second hop. Needs revision 8.
+    /// minion takes no second hop.
     async fn cuts(
         capability: Capability,
         block: BlockId,
     ) -> Result<Vec<(u32, MinionId)>, BlockError>;
 
-    /// Like `read`, within the share of the disk that background work has. Needs revision 11.
+    /// Like `read`, within the share of the disk that background work has.
     async fn read_in_background(
         capability: Capability,
         block: BlockId,
@@ -209,7 +207,7 @@ pub trait Minion {
     ) -> Result<BackgroundBytes, BlockError>;
 
     /// Whether this minion lacks bytes of each range, which has at most 1 MiB. It tries the bytes of a
-    /// damaged replica, and of any other form only if it `reads`. Needs revision 16.
+    /// damaged replica, and of any other form only if it `reads`.
     async fn gaps(
         block: BlockId,
         ranges: Vec<(u32, u32)>,

@@ -23,7 +23,7 @@ pub struct SnapshotSpace {
 pub struct BackupSpace {
     /// The start of the backup.
     pub at: Timestamp,
-    /// Whether the command has confirmed its file. A command before revision 16 never does.
+    /// Whether the command has confirmed its file.
     pub is_complete: bool,
     /// The retained bytes at the last measurement.
     pub bytes: u64,

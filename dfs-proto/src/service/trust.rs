@@ -125,8 +125,7 @@ pub trait Trust {
     /// Admits a client whose certificates come from an external issuer. Idempotent.
     async fn add_client(name: String, rights: Rights) -> Result<Principal, FsError>;
 
-    /// Issues a token for several machines, which later leaders accept too. This and the following
-    /// calls need revision 4.
+    /// Issues a token for several machines, which later leaders accept too.
     async fn invite_many(
         invite: Invite,
         machines: u32,
@@ -142,6 +141,6 @@ pub trait Trust {
     /// Lets a client set quotas and policies strictly below its subtree, and take snapshots.
     async fn let_manage(client: IdentityId) -> Result<(), FsError>;
 
-    /// Names the daemons that the caller must reach, and dials the caller's minion. Since revision 12.
+    /// Names the daemons that the caller must reach, and dials the caller's minion.
     async fn links() -> Result<super::join::Links, FsError>;
 }

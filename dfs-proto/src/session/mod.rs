@@ -217,8 +217,8 @@ pub enum OutboxChange {
     Resume,
     /// This session of the same client has no late changes left.
     Unpin(SessionId),
-    /// Like `Open`, and the session can lose the locks of single files. Replies like `Resume`. Needs revision 9.
+    /// Like `Open`, and the session can lose the locks of single files. Replies like `Resume`.
     OpenWithLocks,
-    /// The client has acted on all lost locks that the last `Resume` has named. Needs revision 9.
+    /// The client has acted on all lost locks that the last `Resume` has named.
     NoteLostLocks,
 }

@@ -7,9 +7,10 @@ use super::{
     transport::{Link, threads},
 };
 use crate::service::{
-    AdminClient, ConsensusClient, ControlClient, JoinClient, LocatorClient, MasterClient,
-    MinionClient, TrustClient,
+    AdminClient, AdminRequest, AdminResponse, ConsensusClient, ControlClient, JoinClient,
+    LocatorClient, MasterClient, MinionClient, TrustClient,
 };
+use std::ops::Deref;
 
 /// An RPC client that the pool can construct.
 pub trait Client: Clone + Send + Sync + 'static {
@@ -21,25 +22,38 @@ pub trait Client: Clone + Send + Sync + 'static {
     fn over(link: Link) -> Self;
 }
 
-/// A client with the protocol revision of its link. A peer closes a link on a message of a later
+/// A client that knows the release of its peer. A peer closes a link on a message of a later
 /// revision, and another build may answer the next dial.
 #[derive(Clone, Debug)]
 pub struct Revised<C> {
-    /// The client.
-    pub client: C,
-    /// The revision in the peer's welcome.
-    pub revision: u8,
+    client: C,
+    /// Whether the peer runs the previous release. Each release deletes the code that asks this.
+    pub is_previous: bool,
+}
+
+impl<C> Deref for Revised<C> {
+    type Target = C;
+
+    fn deref(&self) -> &C {
+        &self.client
+    }
 }
 
 impl<C: Client> Client for Revised<C> {
     const SERVICE: ServiceKind = C::SERVICE;
 
     fn over(link: Link) -> Self {
-        let revision = link.revision;
+        let is_previous = link.is_previous;
         let client = C::over(link);
-        Revised { client, revision }
+        Revised {
+            client,
+            is_previous,
+        }
     }
 }
+
+/// A client of the admin service that takes whole requests.
+pub type Forwarder = tarpc::client::Channel<AdminRequest, AdminResponse>;
 
 /// A session's link may use all that its listener serves, because each wait for a lock is a call.
 fn config(service: ServiceKind) -> tarpc::client::Config {
@@ -52,12 +66,15 @@ fn config(service: ServiceKind) -> tarpc::client::Config {
 
 macro_rules! client {
     ($client:ident, $service:ident) => {
+        client!($client, $service, $client::new);
+    };
+    ($client:ident, $service:ident, $new:expr) => {
         impl Client for $client {
             const SERVICE: ServiceKind = ServiceKind::$service;
 
             fn over(link: Link) -> Self {
                 let _entered = threads::runtime().map(tokio::runtime::Handle::enter);
-                let made = $client::new(config(Self::SERVICE), transport(link));
+                let made = $new(config(Self::SERVICE), transport(link));
                 // The codec has already logged the error, and every pending call receives it.
                 tokio::spawn(async { drop(made.dispatch.await) });
                 made.client
@@ -70,6 +87,7 @@ client!(MasterClient, Master);
 client!(ControlClient, Control);
 client!(MinionClient, Minion);
 client!(AdminClient, Admin);
+client!(Forwarder, Admin, tarpc::client::new);
 client!(TrustClient, Trust);
 client!(JoinClient, Join);
 client!(ConsensusClient, Consensus);

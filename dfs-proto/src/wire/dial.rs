@@ -2,11 +2,10 @@
 //!
 //! A process with an identity never sends a greeting to a master over plain TCP (T1).
 
-use super::handshake::RELAY_REVISION;
 use super::{
     dial_error::DialError,
     handshake::{
-        self, Authorities, GROUP_REVISION, Greeting, Kind, Named, NotARecord, PROTOCOL_VERSION,
+        self, Authorities, Greeting, Kind, Named, NotARecord, PREVIOUS_REVISION, PROTOCOL_VERSION,
         Record, Secured, ServiceKind, Welcome,
     },
     keyring::{Keyring, Keys},
@@ -187,15 +186,6 @@ impl Attempt<'_> {
     }
 
     async fn open_as(&self, keyring: &Keyring) -> Result<Dialed, DialError> {
-        let needed = match self.greeting.service {
-            ServiceKind::Relay => RELAY_REVISION,
-            _ => GROUP_REVISION,
-        };
-        // An earlier build would log the unknown service, and raise its alarm about refused links.
-        if self.greeting.service.is_of_group() && self.ask().await?.revision < needed {
-            let address = self.address.clone();
-            return Err(DialError::NoGroups { address });
-        }
         let state = keyring.state();
         let to_master = self.greeting.service != ServiceKind::Minion;
         let keys = match self.greeting.filesystem {
@@ -281,7 +271,9 @@ impl Attempt<'_> {
                     Ok(offered) if offered.certificates.is_empty() => {
                         DialError::NotSecured { address }
                     }
-                    Err(version @ DialError::Version { .. }) => version,
+                    Err(version @ (DialError::Version { .. } | DialError::TooOld { .. })) => {
+                        version
+                    }
                     _ => DialError::of_io(&address, &error),
                 });
             }
@@ -344,7 +336,7 @@ impl Attempt<'_> {
         let sent = handshake::send_extended(link, Kind::Greeting, self.greeting, named).await;
         sent.map_err(|error| DialError::of_io(self.address, &error))?;
         let record = self.receive(link, Kind::Welcome).await?;
-        link.revision = record.revision;
+        link.is_previous = record.revision == PREVIOUS_REVISION;
         let decoded = record.extended::<Welcome, Secured>();
         let (welcome, secured) = decoded.map_err(|error| self.damaged(&error))?;
         match (self.greeting.filesystem, welcome.filesystem) {
@@ -373,6 +365,10 @@ impl Attempt<'_> {
             });
         }
         match record.kind {
+            kind if kind == expected && record.revision < PREVIOUS_REVISION => {
+                let address = self.address.clone();
+                Err(DialError::TooOld { address })
+            }
             kind if kind == expected => Ok(record),
             Kind::Refusal => Err(match postcard::from_bytes(&record.body) {
                 Ok(refusal) => DialError::of_refusal(self.address, refusal),

@@ -1,7 +1,7 @@
 //! The reasons why a link could not be opened, each with its remedy.
 
 use super::{
-    handshake::{Refusal, ServiceKind},
+    handshake::{Refusal, ServiceKind, too_old},
     transport::{Address, tls},
 };
 use crate::id::{FilesystemId, MinionId};
@@ -81,9 +81,9 @@ pub enum DialError {
     /// No master of the group has announced that it leads.
     #[error("none of the masters leads")]
     NoLeader,
-    /// The peer's build predates groups of masters.
-    #[error("{address} runs a build without support for several masters: upgrade it first")]
-    NoGroups {
+    /// The peer is older than the previous release.
+    #[error("{address} {}", too_old())]
+    TooOld {
         /// The dialed address.
         address: Address,
     },

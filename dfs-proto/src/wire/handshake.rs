@@ -21,73 +21,18 @@ pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
 const REVISION: u8 = 20;
-/// The first revision with the services and calls for several masters.
-pub const GROUP_REVISION: u8 = 2;
-/// The first revision with acquisitions.
-pub const ACQUIRE_REVISION: u8 = 3;
-/// The first revision with resumed sessions, machines and the event log.
-pub const MACHINES_REVISION: u8 = 4;
-/// The first revision with late changes.
-pub const LATE_REVISION: u8 = 5;
-/// The first revision with relays and marks.
-pub const RELAY_REVISION: u8 = 6;
-/// The first revision with queries under a lease, and reads of many ranges.
-pub const SHARING_REVISION: u8 = 7;
-/// The first revision with labelled alarms, the health of mounts, and changes of disks.
-pub const UPKEEP_REVISION: u8 = 8;
-/// The first revision with named snapshots, reads of the past, clones and off-site backups.
-pub const PAST_REVISION: u8 = 8;
-/// The first revision with stripes.
-pub const COLD_REVISION: u8 = 8;
-/// The first revision in which a session loses the locks of single files.
-pub const LOST_LOCKS_REVISION: u8 = 9;
-/// The first revision in which the master compares and measures trees.
-pub const SIZE_REVISION: u8 = 10;
-/// The first revision with background reads, and with notes on single disks.
-pub const DISKS_REVISION: u8 = 11;
-/// The first revision with the origins of removals, and with the options and progress of off-site backups.
-pub const TRASH_REVISION: u8 = 11;
-/// The first revision with watches, whiteouts and opens by name.
-pub const WATCH_REVISION: u8 = 11;
-/// The first revision with surveys, distances and the times of epochs.
-pub const DISTANCE_REVISION: u8 = 11;
-/// The first revision with resets in parts.
-pub const MANY_LOCKS_REVISION: u8 = 12;
-/// The first revision with further addresses of masters, and with the trial of a machine's links.
-pub const LINKS_REVISION: u8 = 12;
-/// The first revision in which a master states its room, and tries its disk on request.
-pub const ROOM_REVISION: u8 = 12;
-/// The first revision that reports the size of the files and the full quotas.
-pub const OCCUPANCY_REVISION: u8 = 12;
-/// The first revision in which clients check the permissions of a squashed root.
-pub const SQUASH_REVISION: u8 = 13;
-/// The first revision whose masters take the report of a stale mount.
-pub const SUBDIR_REVISION: u8 = 13;
-/// The first revision with default quotas and the causes of old rows.
-pub const DEFAULTS_REVISION: u8 = 13;
-/// The first revision that names holders, removers and busy users.
-pub const USERS_REVISION: u8 = 13;
-/// The first revision whose masters name the holders of a compaction's sources.
-pub const SOURCES_REVISION: u8 = 14;
-/// The first revision with the calls for directories that several sessions change.
-pub const HOT_REVISION: u8 = 15;
-/// The first revision in which a backup of the masters retains moved bytes.
-pub const BACKUP_REVISION: u8 = 16;
-/// The first revision whose masters name lost files, and whose minions name the bytes that they lack.
-pub const LOSSES_REVISION: u8 = 16;
-/// The first revision that leases files for reading without opening them, and across a failover.
-pub const PREVIEW_REVISION: u8 = 17;
-/// The first revision in which a session gives up write leases ahead of its acknowledgements, and creates
-/// a file beside a batch.
-pub const AHEAD_REVISION: u8 = 18;
-/// The first revision with named facts, and with the times of scrubs.
-pub const FACTS_REVISION: u8 = 19;
-/// The first revision with brief sessions.
-pub const BRIEF_REVISION: u8 = 19;
-/// The first revision with the owners of volumes, and with the question for running programs.
-pub const VOLUMES_REVISION: u8 = 20;
-/// The first revision in which an unnamed file replaces another in one step.
-pub const UNNAMED_REVISION: u8 = 20;
+/// The revision of the previous release. A dialer rejects lower ones.
+pub(crate) const PREVIOUS_REVISION: u8 = 19;
+
+/// The version of the previous release, which is the oldest that works beside this one.
+pub const PREVIOUS_RELEASE: &str = "0.6.0";
+
+/// Completes a sentence about a peer that is older than [`PREVIOUS_RELEASE`].
+pub fn too_old() -> String {
+    format!(
+        "runs a release before {PREVIOUS_RELEASE}: upgrade all machines to {PREVIOUS_RELEASE} first, or stop all daemons and mounts, and upgrade them at once"
+    )
+}
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

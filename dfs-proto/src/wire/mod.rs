@@ -19,7 +19,6 @@ mod dial;
 mod dial_error;
 pub(crate) mod handshake;
 mod keyring;
-mod past;
 mod peers;
 mod refusals;
 mod serve;
@@ -27,7 +26,7 @@ mod transport;
 
 pub use accept::Accepted;
 pub use admission::Caller;
-pub use client::{Client, Revised};
+pub use client::{Client, Forwarder, Revised};
 pub use codec::{Buffer, Framed, Incoming, Outgoing, transport, trim_buffers};
 pub use codec::{
     FRAME_BYTES_MAX, FrameError, MESSAGE_BYTES_MAX, PAYLOADS_BYTES_MAX, PAYLOADS_MAX, WireError,
@@ -35,15 +34,7 @@ pub use codec::{
 pub use deadline::{time_left, unless_silent, within};
 pub use dial::{Dialed, dial, dial_as, dial_to_join, notices, relay};
 pub use dial_error::DialError;
-pub use handshake::{
-    ACQUIRE_REVISION, AHEAD_REVISION, BACKUP_REVISION, BRIEF_REVISION, COLD_REVISION,
-    DEFAULTS_REVISION, DISKS_REVISION, DISTANCE_REVISION, FACTS_REVISION, GROUP_REVISION, Greeting,
-    HOT_REVISION, LATE_REVISION, LINKS_REVISION, LOSSES_REVISION, LOST_LOCKS_REVISION,
-    MACHINES_REVISION, MANY_LOCKS_REVISION, OCCUPANCY_REVISION, PAST_REVISION, PREVIEW_REVISION,
-    PROTOCOL_VERSION, RELAY_REVISION, ROOM_REVISION, SHARING_REVISION, SIZE_REVISION,
-    SOURCES_REVISION, SQUASH_REVISION, SUBDIR_REVISION, ServiceKind, TRASH_REVISION,
-    UNNAMED_REVISION, UPKEEP_REVISION, USERS_REVISION, VOLUMES_REVISION, WATCH_REVISION, Welcome,
-};
+pub use handshake::{Greeting, PREVIOUS_RELEASE, PROTOCOL_VERSION, ServiceKind, Welcome, too_old};
 pub use keyring::Keyring;
 pub use peers::{
     ExpectedMinion, Masters, Padding, Pool, PoolSettings, Remembered, Renewer, Target, findings,

@@ -116,6 +116,23 @@ async fn answered(greeting: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
+async fn a_listener_before_the_previous_release_is_refused_with_the_upgrade_step() {
+    let of_revision = |revision| {
+        let mut welcome = golden()["welcome"].clone();
+        welcome[7] = revision;
+        let sum = dfs_proto::checksum::Crc32c::of_parts([&welcome[..12], &welcome[16..]]);
+        welcome[12..16].copy_from_slice(&sum.0.to_le_bytes());
+        dialed(welcome)
+    };
+    assert_eq!(of_revision(19).await.1.expect("welcome"), identity());
+    let refusal = of_revision(18).await.1.expect_err("refused").to_string();
+    assert!(
+        refusal.contains("upgrade all machines to 0.6.0 first, or stop all"),
+        "{refusal}"
+    );
+}
+
+#[tokio::test]
 async fn handshakes_are_as_documented() {
     let welcome = golden()["welcome"].clone();
     let (sent, found) = dialed(welcome.clone()).await;

@@ -23,7 +23,7 @@ use dfs_proto::{
     change::Make,
     id::{InodeId, MinionId},
     log::StreamSpot,
-    service::{ColdAfter, ColdRule, ColdSetting, Subject},
+    service::{Asker, ColdAfter, ColdRule, ColdSetting, Erasing, Subject},
     view::Content,
     wire::within,
 };
@@ -377,15 +377,19 @@ async fn back_up_and_remove(world: &World, file: &Path) -> Result<(), Error> {
     }
     dfs.shutdown(LIMIT).await?;
     let admin = copies::admin().await.expect("no fault strikes");
-    let forgotten = admin
-        .forget(
+    let subject = Subject {
+        directory,
+        name: None,
+    };
+    let poll = || {
+        admin.poll_erase(
             within(LIMIT),
-            Subject {
-                directory,
-                name: None,
-            },
+            Asker::privileged(),
+            subject.clone(),
+            vec![],
+            1,
         )
-        .await;
-    forgotten.expect("answers").expect("forgets");
+    };
+    while let Erasing::Running(_) = poll().await.expect("answers").expect("forgets") {}
     Ok(())
 }

@@ -63,12 +63,9 @@ pub(super) async fn drain(
     loop {
         sleep(POLL_INTERVAL).await;
         let sight = local.look_again(dir).await?;
-        let (Some(condition), Some(minion), Some(disk)) =
-            (sight.condition, sight.minion, sight.disk)
+        let (condition, Some(minion), Some(disk)) = (sight.condition, sight.minion, sight.disk)
         else {
-            return Err(stopped(
-                "it was removed, or the leader has an earlier build",
-            ));
+            return Err(stopped("it was removed"));
         };
         if let Some(why) = &disk.failed {
             return Err(stopped(&format!("it is out of service: {why}")));

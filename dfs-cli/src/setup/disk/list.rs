@@ -1,7 +1,7 @@
 //! `dfs disk list`: the disks of all minions, as of their last heartbeats.
 
 use crate::{
-    admin::{Admin, PAGE_TIMEOUT},
+    admin::Admin,
     args,
     failure::Failure,
     setup::speak_for_minion,
@@ -10,8 +10,7 @@ use crate::{
 use dfs_host::{report::is_full, settings::show_bytes};
 use dfs_proto::{
     minion::{DiskNote, DiskState, Liveness},
-    service::{AdminClient, Condition, MinionStatus},
-    wire::{DISKS_REVISION, within},
+    service::{Condition, Fact, MinionStatus},
 };
 use serde_json::{Value, json};
 use std::io::Write;
@@ -43,11 +42,7 @@ pub(super) async fn list(args: &args::DiskList, out: &mut dyn Write) -> Result<(
         let name = admin.machine(typed).await?.name;
         minions.retain(|one| one.host == name);
     }
-    let call = async |link: AdminClient| link.disk_notes(within(PAGE_TIMEOUT)).await;
-    let notes = admin
-        .try_since(DISKS_REVISION, call)
-        .await?
-        .unwrap_or_default();
+    let notes = admin.fact(&[Fact::DiskNotes], |all| all.disk_notes).await?;
     let note = |one: &MinionStatus, disk: &DiskState| {
         let own = notes
             .iter()

@@ -1,6 +1,6 @@
 //! This machine's minion: its settings, the master's view of it, and the two ways to change its disks.
 //!
-//! A running minion changes them on request. One that is stopped, has an earlier build, or cannot see a
+//! A running minion changes them on request. One that is stopped or cannot see a
 //! new mount is restarted instead.
 
 use crate::{
@@ -23,7 +23,7 @@ use dfs_proto::{
     id::MinionId,
     minion::DiskState,
     service::{Condition, DiskChange, DiskRefusal, MinionClient, MinionStatus, Presence},
-    wire::{Pool, PoolSettings, Revised, UPKEEP_REVISION, within},
+    wire::{Pool, PoolSettings, within},
 };
 use dfs_trust::Role;
 use nix::sys::stat::{Mode, umask};
@@ -65,8 +65,7 @@ pub(super) struct Local<'a> {
 /// The master's knowledge of the minion and of one directory.
 pub(super) struct Sight {
     pub(super) admin: Admin,
-    /// `None` with an earlier master.
-    pub(super) condition: Option<Condition>,
+    pub(super) condition: Condition,
     pub(super) minion: Option<MinionStatus>,
     pub(super) disk: Option<DiskState>,
 }
@@ -123,13 +122,9 @@ impl<'a> Local<'a> {
     /// Asks the leader.
     pub(super) async fn look(&self, dir: &Path) -> Result<Sight, Failure> {
         let admin = Admin::of(self.master).await?;
-        admin.require_machines()?;
-        let condition = match admin.has_upkeep() {
-            true => Some(admin.condition(false).await?),
-            false => None,
-        };
+        let condition = admin.condition(false).await?;
         let name = own_name();
-        let mut minions = condition.iter().flat_map(|all| &all.status.minions);
+        let mut minions = condition.status.minions.iter();
         let minion = minions.find(|one| {
             self.number
                 .map_or(one.host == name, |own| one.minion == own)
@@ -155,29 +150,24 @@ impl<'a> Local<'a> {
         dir: &Path,
         change: DiskChange,
     ) -> Result<bool, Failure> {
-        let (Some(condition), Some(minion)) = (&sight.condition, &sight.minion) else {
+        let Some(minion) = &sight.minion else {
             return Ok(false);
         };
-        let filesystem = condition.status.filesystem;
-        let pool: Pool<Revised<MinionClient>> = Pool::new(PoolSettings {
+        let filesystem = sight.condition.status.filesystem;
+        let pool: Pool<MinionClient> = Pool::new(PoolSettings {
             filesystem: Arc::new(move || Some(filesystem)),
             keyring: keyring().clone(),
             ..PoolSettings::default()
         });
         let addresses = Vec::from_iter(minion.addresses.iter().filter_map(|at| at.parse().ok()));
-        let link = pool.control_of(minion.minion, &addresses).await.ok();
-        let Some(link) = link.filter(|link| link.revision >= UPKEEP_REVISION) else {
+        let Ok(link) = pool.control_of(minion.minion, &addresses).await else {
             return Ok(false);
         };
         let path = sight
             .disk
             .as_ref()
             .map_or(dir.display().to_string(), |disk| disk.path.clone());
-        match link
-            .client
-            .change_disk(within(SCAN_TIMEOUT), path, change)
-            .await
-        {
+        match link.change_disk(within(SCAN_TIMEOUT), path, change).await {
             Ok(Ok(())) => Ok(true),
             Ok(Err(DiskRefusal::Unseen)) => Ok(false),
             Ok(Err(DiskRefusal::Declined(why))) => decline(format!(
@@ -222,7 +212,7 @@ impl<'a> Local<'a> {
             };
             let has_changed = match &sight.disk {
                 Some(disk) => is_used && disk.failed.is_none(),
-                None => !is_used || sight.condition.is_none(),
+                None => !is_used,
             };
             let own = sight.admin.machine(&own_name()).await;
             if has_changed && own.is_ok_and(|own| own.presence == Presence::Up) {

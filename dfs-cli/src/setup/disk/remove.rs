@@ -127,12 +127,8 @@ pub(super) async fn remove(
         check_unreadable(&sight, dir, lose_blocks).await?;
     }
     // Only unreadable blocks resist a drain.
-    let drain = sight
-        .condition
-        .as_ref()
-        .zip(sight.minion.as_ref())
-        .zip(sight.disk.as_ref());
-    let drain = drain.and_then(|((all, minion), disk)| all.drain(minion.minion, &disk.path));
+    let drain = sight.minion.as_ref().zip(sight.disk.as_ref());
+    let drain = drain.and_then(|(minion, disk)| sight.condition.drain(minion.minion, &disk.path));
     let is_given_up =
         lose_blocks && drain.is_some_and(|one| one.obstacle == Some(DrainObstacle::Unreadable));
     if has_blocks && is_given_up {

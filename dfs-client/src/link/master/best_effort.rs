@@ -5,10 +5,10 @@ use dfs_proto::{
     activity::Users,
     error::FsError,
     id::{InodeId, SessionId},
-    mount::{Ending, MountHealth},
+    mount::MountHealth,
     session::BadReplica,
     view::Space,
-    wire::{AHEAD_REVISION, Revised, SUBDIR_REVISION, UPKEEP_REVISION, USERS_REVISION, within},
+    wire::within,
 };
 use std::time::Duration;
 
@@ -19,10 +19,7 @@ impl Master {
         session: SessionId,
         shared: Vec<(InodeId, u64)>,
     ) -> Option<Vec<(InodeId, u64)>> {
-        let (target, Revised { client, revision }) = self.dial(Lane::Requests).await.ok()?;
-        if revision < AHEAD_REVISION {
-            return None;
-        }
+        let (target, client) = self.dial(Lane::Requests).await.ok()?;
         let reply = client.share_ahead(within(REPORT_MAX), session, shared);
         target.call(reply).await.ok()?.ok()
     }
@@ -34,7 +31,7 @@ impl Master {
         timeout: Duration,
     ) -> Option<Result<Space, FsError>> {
         let ask = async {
-            let (target, Revised { client, .. }) = self.dial(Lane::Requests).await.ok()?;
+            let (target, client) = self.dial(Lane::Requests).await.ok()?;
             target
                 .call(client.statfs(within(timeout), inode))
                 .await
@@ -44,26 +41,17 @@ impl Master {
     }
 
     /// Sends a mount's report within a session. Returns whether the master has recorded it.
-    pub(crate) async fn describe_mount(&self, session: SessionId, mut health: MountHealth) -> bool {
-        let Ok((target, Revised { client, revision })) = self.dial(Lane::Requests).await else {
+    pub(crate) async fn describe_mount(&self, session: SessionId, health: MountHealth) -> bool {
+        let Ok((target, client)) = self.dial(Lane::Requests).await else {
             return false;
         };
-        health
-            .ending
-            .take_if(|ending| *ending == Ending::Stale && revision < SUBDIR_REVISION);
-        let reply = async {
-            client
-                .describe_mount(within(REPORT_MAX), session, health)
-                .await
-        };
-        revision >= UPKEEP_REVISION && matches!(target.call(reply).await, Ok(Ok(())))
+        let reply = client.describe_mount(within(REPORT_MAX), session, health);
+        matches!(target.call(reply).await, Ok(Ok(())))
     }
 
     /// Sends a mount's busiest users.
     pub(crate) async fn report_users(&self, session: SessionId, users: Users) {
-        if let Ok((target, Revised { client, revision })) = self.dial(Lane::Requests).await
-            && revision >= USERS_REVISION
-        {
+        if let Ok((target, client)) = self.dial(Lane::Requests).await {
             let reply = client.report_users(within(REPORT_MAX), session, users);
             let _ = target.call(reply).await;
         }
@@ -74,7 +62,7 @@ impl Master {
         let Ok(session) = self.session().await else {
             return;
         };
-        let Ok((target, Revised { client, .. })) = self.dial(Lane::Requests).await else {
+        let Ok((target, client)) = self.dial(Lane::Requests).await else {
             return;
         };
         let reply = client.report_bad(within(REPORT_MAX), session.id, bad);

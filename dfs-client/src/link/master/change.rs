@@ -3,7 +3,7 @@
 //! A change reuses its ticket on every retry, so it applies once (N2). A change whose session ended
 //! is never sent in another session. A synchronous change follows all deferred ones (W3).
 
-use super::Master;
+use super::{Master, MasterLink};
 use crate::{
     call::Call,
     error::Error,
@@ -14,20 +14,13 @@ use dfs_proto::{
     change::{Change, Changed, Logged, Ticket},
     error::FsError,
     id::InodeId,
-    service::{MasterClient, Taken},
+    service::Taken,
     session::{
         acquire::{Acquired, Acquisition},
         batch::Deferred,
+        late::{Late, OutboxChange, SetAside},
     },
     view::View,
-    wire::{ACQUIRE_REVISION, AHEAD_REVISION, HOT_REVISION, PREVIEW_REVISION, Revised},
-};
-use dfs_proto::{
-    session::late::{Late, OutboxChange, SetAside},
-    wire::{
-        LATE_REVISION, LOST_LOCKS_REVISION, MANY_LOCKS_REVISION, TRASH_REVISION, UNNAMED_REVISION,
-        WATCH_REVISION,
-    },
 };
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -116,54 +109,31 @@ fn modifies(change: &Change) -> bool {
         )
 }
 
-/// The first revision of the protocol that has a change.
-fn first_revision(change: &Change) -> u8 {
-    match change {
-        Change::Outbox(OutboxChange::OpenWithLocks | OutboxChange::NoteLostLocks) => {
-            LOST_LOCKS_REVISION
-        }
-        Change::Outbox(_) => LATE_REVISION,
-        Change::ResetPart { .. } => MANY_LOCKS_REVISION,
-        Change::OpenNamed { .. } => WATCH_REVISION,
-        _ if change.leaves_whiteout() => WATCH_REVISION,
-        _ if change.renames_unnamed().is_some() => UNNAMED_REVISION,
-        _ => 0,
-    }
-}
-
-pub(super) fn outdated() -> FsError {
-    FsError::Invalid("the master runs an earlier release; upgrade it first".to_owned())
-}
-
-/// Sends a change by the call that fits its further request and the master's revision. `passed` is the last
+/// Sends a change by the call that fits its further request. `passed` is the last
 /// deferred change whose reply a create has not awaited.
 async fn send_once(
-    (Revised { client, revision }, context): (Revised<MasterClient>, Context),
+    (link, context): (MasterLink, Context),
     ticket: Ticket,
     change: &Change,
     (extra, passed): (Extra, Option<u64>),
 ) -> Result<Result<(Logged<Changed>, Taken, bool), FsError>, RpcError> {
-    let mut change = change.for_revision(revision);
-    if revision < TRASH_REVISION {
-        change.clear_origin();
-    }
+    let change = change.clone();
     Ok(match extra {
-        _ if revision < first_revision(&change) => Err(outdated()),
-        Extra::Open(file) if revision >= HOT_REVISION => {
-            let renamed = client
-                .rename_and_open(context, ticket, change, file)
-                .await?;
+        _ if link.is_previous && change.renames_unnamed().is_some() => Err(FsError::Invalid(
+            "the master runs the previous release; upgrade it first".to_owned(),
+        )),
+        Extra::Open(file) => {
+            let renamed = link.rename_and_open(context, ticket, change, file).await?;
             renamed.map(|(changed, opened)| (changed, opened, false))
         }
-        Extra::Deferral if revision >= AHEAD_REVISION => {
-            let made = client
+        Extra::Deferral => {
+            let made = link
                 .create(context, ticket, change, passed.unwrap_or(0))
                 .await?;
             made.map(|(changed, may_defer)| (changed, None, may_defer))
         }
-        Extra::Deferral if passed.is_some() => Err(outdated()),
-        _ => {
-            let changed = client.change(context, ticket, change).await?;
+        Extra::Nothing => {
+            let changed = link.change(context, ticket, change).await?;
             changed.map(|changed| (changed, None, false))
         }
     })
@@ -198,7 +168,7 @@ impl Master {
         change: Change,
     ) -> Result<(Reply<Changed>, bool), Error> {
         match self.change_with(session, &change, Extra::Deferral).await {
-            // The batch before it was late or refused, or a master runs an earlier release.
+            // The batch before it was late or refused.
             Err(Error::Refused(FsError::Invalid(_))) => {
                 Ok((Box::pin(self.change(session, change)).await?, false))
             }
@@ -355,27 +325,18 @@ impl Master {
         }
     }
 
-    /// Asks the master to accept the session's late changes, and to take only the locks of contested
-    /// files. A master of an earlier release refuses the latter, or both.
+    /// Asks the master to accept the session's late changes, and to take only the locks of contested files.
     pub(crate) async fn open_outbox(&self, session: &Session) {
-        if session.read_only || session.can_lose_locks.load(Ordering::Relaxed) {
+        if session.read_only || session.has_outbox.load(Ordering::Relaxed) {
             return;
         }
-        let report = |change| self.change(session, Change::Outbox(change));
-        match report(OutboxChange::OpenWithLocks).await {
-            Ok(reply) => {
-                session.has_outbox.store(true, Ordering::Relaxed);
-                session.can_lose_locks.store(true, Ordering::Relaxed);
-                if matches!(reply.answer, Changed::Held(_)) {
-                    // A predecessor has not noted its lost locks.
-                    self.interrupt(session);
-                }
+        let open = Change::Outbox(OutboxChange::OpenWithLocks);
+        if let Ok(reply) = self.change(session, open).await {
+            session.has_outbox.store(true, Ordering::Relaxed);
+            if matches!(reply.answer, Changed::Held(_)) {
+                // A predecessor has not noted its lost locks.
+                self.interrupt(session);
             }
-            Err(Error::Refused(_)) if !session.has_outbox.load(Ordering::Relaxed) => {
-                let is_open = report(OutboxChange::Open).await.is_ok();
-                session.has_outbox.fetch_or(is_open, Ordering::Relaxed);
-            }
-            Err(_) => {}
         }
     }
 
@@ -385,11 +346,8 @@ impl Master {
         session: &Session,
         late: &Late,
     ) -> Result<Option<SetAside>, Error> {
-        let send = |Revised { client, revision }: Revised<MasterClient>, context| async move {
-            match revision {
-                LATE_REVISION.. => client.late(context, session.id, late.clone()).await,
-                _ => Ok(Err(outdated())),
-            }
+        let send = |link: MasterLink, context| async move {
+            link.late(context, session.id, late.clone()).await
         };
         let answer = self
             .until_answered("late changes", Some(session), send)
@@ -409,17 +367,9 @@ impl Master {
         let stamp = self.lease.stamp();
         let taken = session.tickets.take(true).await;
         self.check_round(session, round)?;
-        let send = |Revised { client, revision }: Revised<MasterClient>, context| {
-            let (ticket, mut changes) = (taken.ticket(), changes.clone());
-            if revision < TRASH_REVISION {
-                changes.iter_mut().for_each(|one| one.change.clear_origin());
-            }
-            async move {
-                match revision {
-                    LATE_REVISION.. => client.batch(context, ticket, changes).await,
-                    _ => Ok(Err(outdated())),
-                }
-            }
+        let send = |link: MasterLink, context| {
+            let (ticket, changes) = (taken.ticket(), changes.clone());
+            async move { link.batch(context, ticket, changes).await }
         };
         loop {
             match self.until_answered("a batch", Some(session), &send).await {
@@ -447,14 +397,9 @@ impl Master {
         let stamp = self.lease.stamp();
         let round = self.backlog.fenced();
         let taken = session.tickets.take(false).await;
-        let send = |Revised { client, revision }: Revised<MasterClient>, context| {
+        let send = |link: MasterLink, context| {
             let (ticket, request) = (taken.ticket(), request.clone());
-            async move {
-                match revision {
-                    ACQUIRE_REVISION.. => client.acquire(context, ticket, request).await,
-                    _ => Ok(Err(FsError::NotPermitted)),
-                }
-            }
+            async move { link.acquire(context, ticket, request).await }
         };
         loop {
             match self.until_answered("leases", Some(session), &send).await {
@@ -472,14 +417,9 @@ impl Master {
     ) -> Result<Vec<InodeId>, Error> {
         let (stamp, round) = (self.lease.stamp(), self.backlog.fenced());
         let taken = session.tickets.take(false).await;
-        let send = |Revised { client, revision }: Revised<MasterClient>, context| {
+        let send = |link: MasterLink, context| {
             let (ticket, inodes) = (taken.ticket(), inodes.to_vec());
-            async move {
-                match revision {
-                    PREVIEW_REVISION.. => client.hold(context, ticket, inodes).await,
-                    _ => Ok(Err(outdated())),
-                }
-            }
+            async move { link.hold(context, ticket, inodes).await }
         };
         let answer = self.until_answered("opens", Some(session), send).await;
         Ok(self.outcome((session, round), answer, stamp)?.answer)

@@ -15,7 +15,7 @@ use dfs_proto::{
     },
     time::Timestamp,
     view::Permissions,
-    wire::{Address, DISTANCE_REVISION, HOT_REVISION, PREVIEW_REVISION, Revised, within},
+    wire::{Address, within},
 };
 use parking_lot::Mutex;
 use std::{
@@ -69,38 +69,36 @@ impl Master {
     }
 
     pub(crate) async fn survey(&self, request: &Survey) -> Option<Reply<Vec<Acquired>>> {
-        self.ask_once(DISTANCE_REVISION, |client, context, id| async move {
+        self.ask_once(|client, context, id| async move {
             client.survey(context, id, request.clone()).await
         })
         .await
     }
 
     pub(crate) async fn preview(&self, request: &Acquisition) -> Option<Reply<Vec<Acquired>>> {
-        self.ask_once(PREVIEW_REVISION, |client, context, id| async move {
+        self.ask_once(|client, context, id| async move {
             client.preview(context, id, request.clone()).await
         })
         .await
     }
 
     pub(crate) async fn revalidate(&self, inodes: &[InodeId]) -> Option<Reply<Vec<Attr>>> {
-        self.ask_once(PREVIEW_REVISION, |client, context, id| async move {
+        self.ask_once(|client, context, id| async move {
             client.revalidate(context, id, inodes.to_vec()).await
         })
         .await
     }
 
     pub(crate) async fn permissions(&self, inode: InodeId) -> Option<Reply<Permissions>> {
-        self.ask_once(HOT_REVISION, |client, context, id| async move {
-            client.permissions(context, id, inode).await
-        })
+        self.ask_once(
+            |client, context, id| async move { client.permissions(context, id, inode).await },
+        )
         .await
     }
 
     pub(crate) async fn epoch_times(&self) -> Option<Reply<EpochTimes>> {
-        self.ask_once(DISTANCE_REVISION, |client, context, id| async move {
-            client.epoch_times(context, id).await
-        })
-        .await
+        self.ask_once(|client, context, id| async move { client.epoch_times(context, id).await })
+            .await
     }
 
     /// Learns the time of the present epoch, for [`Master::unless_restored`].
@@ -120,7 +118,7 @@ impl Master {
     /// recall nothing. The poll therefore also fails if the leader refuses the question.
     pub(super) async fn unless_restored(
         &self,
-        (link, wait): (&Revised<MasterClient>, Duration),
+        (link, wait): (&MasterClient, Duration),
         session: SessionId,
         polling: impl Future<Output = Result<Result<Events, FsError>, RpcError>>,
     ) -> Result<Result<Events, FsError>, RpcError> {
@@ -136,11 +134,10 @@ impl Master {
             .epoch
             .lock()
             .filter(|(asker, ..)| *asker == session);
-        let Some((_, epoch, time)) = known.filter(|_| is_gap && link.revision >= DISTANCE_REVISION)
-        else {
+        let Some((_, epoch, time)) = known.filter(|_| is_gap) else {
             return Ok(reply);
         };
-        let times = Box::pin(link.client.epoch_times(within(wait), session)).await?;
+        let times = Box::pin(link.epoch_times(within(wait), session)).await?;
         let is_repeated = |one: &(u64, Timestamp)| one.0 == epoch && one.1 != time;
         Ok(
             times.and_then(|times| match times.answer.0.iter().any(is_repeated) {
@@ -164,7 +161,7 @@ impl Master {
             .clone()
             .filter(|(last, _)| *last == to);
         if *distances != known.map(|(_, known)| known).unwrap_or_default() {
-            self.ask_once(DISTANCE_REVISION, |client, context, id| async move {
+            self.ask_once(|client, context, id| async move {
                 client.distances(context, id, distances.clone()).await
             })
             .await?;
@@ -176,7 +173,6 @@ impl Master {
     /// Sends a query whose failure costs only speed.
     async fn ask_once<T, Answer>(
         &self,
-        revision: u8,
         ask: impl Fn(MasterClient, Context, SessionId) -> Answer,
     ) -> Option<Reply<T>>
     where
@@ -187,12 +183,8 @@ impl Master {
             self.live_session().filter(|_| !self.is_silent())?,
         );
         let asking = async {
-            let (target, link) = self
-                .dial(Lane::Requests)
-                .await
-                .ok()
-                .filter(|(_, link)| link.revision >= revision)?;
-            let query = ask(link.client.clone(), within(REPORT_MAX), session.id);
+            let (target, link) = self.dial(Lane::Requests).await.ok()?;
+            let query = ask(MasterClient::clone(&link), within(REPORT_MAX), session.id);
             target
                 .call(self.checked(&session, (link, within(REPORT_MAX)), query))
                 .await

@@ -1,18 +1,14 @@
 //! The parts of the connection that serve a group of masters: the changing leader, its saved
 //! addresses, its confirmation and short leases.
 
-use super::{Lane, Master, REPORT_MAX};
+use super::{Lane, Master, MasterLink, REPORT_MAX};
 use crate::link::session::Session;
 use dfs_host::threads;
 use dfs_proto::{
     change::Logged,
     error::FsError,
     id::COUNTER_BITS,
-    service::MasterClient,
-    wire::{
-        Address, DialError, GROUP_REVISION, Masters, PoolSettings, Remembered, Revised,
-        SHARING_REVISION, Target, within,
-    },
+    wire::{Address, DialError, Masters, PoolSettings, Remembered, Target, within},
 };
 use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 use tarpc::{client::RpcError, context::Context};
@@ -56,10 +52,7 @@ impl Master {
     }
 
     /// Connects to the leader, or to its successor if one is announced meanwhile.
-    pub(super) async fn dial(
-        &self,
-        lane: Lane,
-    ) -> Result<(Target, Revised<MasterClient>), DialError> {
+    pub(super) async fn dial(&self, lane: Lane) -> Result<(Target, MasterLink), DialError> {
         loop {
             let target = self.masters.target().await?;
             self.distance.note_addresses(&target.addresses);
@@ -104,7 +97,7 @@ impl Master {
     pub(super) async fn checked<T>(
         &self,
         session: &Session,
-        (link, context): (Revised<MasterClient>, Context),
+        (link, context): (MasterLink, Context),
         query: impl Future<Output = Result<Result<Logged<T>, FsError>, RpcError>>,
     ) -> Result<Result<Logged<T>, FsError>, RpcError> {
         // The lease comes first: a successor's renewal follows the acknowledgement.
@@ -121,10 +114,10 @@ impl Master {
         let is_covered = is_leased
             && latest.iter().all(|one| one >> COUNTER_BITS <= epoch)
             && session.confirmed_epoch.load(Ordering::Relaxed) == epoch;
-        if is_covered || epoch == 0 || link.revision < SHARING_REVISION {
+        if is_covered || epoch == 0 {
             return Ok(reply);
         }
-        let confirmed = Box::pin(link.client.confirm(context, session.id)).await?;
+        let confirmed = Box::pin(link.confirm(context, session.id)).await?;
         Ok(confirmed.and_then(|()| {
             session.confirmed_epoch.store(epoch, Ordering::Relaxed);
             reply
@@ -171,13 +164,7 @@ impl Master {
                 && self
                     .lease
                     .ends_by(self.clock.monotonic() + session.timing.short_lease())
-                && let Ok((
-                    target,
-                    Revised {
-                        client,
-                        revision: GROUP_REVISION..,
-                    },
-                )) = self.dial(Lane::Requests).await
+                && let Ok((target, client)) = self.dial(Lane::Requests).await
                 && let Ok(Ok(())) = target
                     .call(client.shorten_leases(within(REPORT_MAX), session.id))
                     .await

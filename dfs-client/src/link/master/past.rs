@@ -1,14 +1,12 @@
 //! The calls about snapshots.
 
-use super::{Lane, Master};
+use super::Master;
 use crate::error::Error;
 use dfs_proto::{
     change::Change,
-    error::FsError,
     id::{InodeId, SessionId},
     service::{PastAnswer, PastRequest},
     session::late::Step,
-    wire::PAST_REVISION,
 };
 use std::collections::BTreeSet;
 
@@ -35,23 +33,8 @@ fn last_restricted<'a>(steps: impl Iterator<Item = &'a Step>) -> Option<InodeId>
 }
 
 impl Master {
-    /// Whether the leader is known to lack these calls.
-    pub(crate) async fn lacks_past(&self) -> bool {
-        let dialed = self.dial(Lane::Requests).await;
-        dialed.is_ok_and(|(_, link)| link.revision < PAST_REVISION)
-    }
-
-    async fn require_past(&self) -> Result<(), Error> {
-        let why = "a master runs an earlier release; upgrade all masters first";
-        match self.lacks_past().await {
-            true => Err(FsError::Invalid(why.to_owned()).into()),
-            false => Ok(()),
-        }
-    }
-
     /// Asks about a snapshot. The answer obeys this session's own deferred changes (H6).
     pub(crate) async fn past(&self, request: &PastRequest) -> Result<PastAnswer, Error> {
-        self.require_past().await?;
         let session = self.session().await?;
         let about = match request.asker.is_privileged {
             true => None,
@@ -73,7 +56,6 @@ impl Master {
 
     /// Replaces the session's pins.
     pub(crate) async fn pin(&self, snapshots: &[u32]) -> Result<SessionId, Error> {
-        self.require_past().await?;
         let id = self.session().await?.id;
         let reply = self.ask("a pin", None, |client, context, session| {
             let snapshots = snapshots.to_vec();

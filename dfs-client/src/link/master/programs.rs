@@ -1,13 +1,8 @@
 //! The calls about running programs.
 
-use super::Master;
+use super::{Master, MasterLink};
 use crate::{error::Error, link::Session};
-use dfs_proto::{
-    error::FsError,
-    id::InodeId,
-    service::MasterClient,
-    wire::{Revised, VOLUMES_REVISION},
-};
+use dfs_proto::{error::FsError, id::InodeId};
 
 impl Master {
     /// Whether another client executes the file. The previous release does not know.
@@ -15,10 +10,10 @@ impl Master {
         loop {
             let session = self.session().await?;
             let id = session.id;
-            let send = |Revised { client, revision }: Revised<MasterClient>, context| async move {
-                match revision {
-                    VOLUMES_REVISION.. => client.is_running(context, id, inode).await,
-                    _ => Ok(Ok(false)),
+            let send = |link: MasterLink, context| async move {
+                match link.is_previous {
+                    false => link.is_running(context, id, inode).await,
+                    true => Ok(Ok(false)),
                 }
             };
             match self.until_answered("a running program", None, send).await {
@@ -35,10 +30,10 @@ impl Master {
         inode: InodeId,
     ) -> Result<(), Error> {
         let id = session.id;
-        let send = |Revised { client, revision }: Revised<MasterClient>, context| async move {
-            match revision {
-                VOLUMES_REVISION.. => client.note_running(context, id, inode).await,
-                _ => Ok(Ok(())),
+        let send = |link: MasterLink, context| async move {
+            match link.is_previous {
+                false => link.note_running(context, id, inode).await,
+                true => Ok(Ok(())),
             }
         };
         self.until_answered("a running program", Some(session), send)

@@ -6,7 +6,7 @@ use crate::{error::Error, link::session::Session};
 use dfs_proto::{
     error::FsError,
     session::{Event, Events},
-    wire::{BRIEF_REVISION, within},
+    wire::within,
 };
 use std::{
     sync::{
@@ -43,17 +43,9 @@ impl Master {
         let sent = self.clock.monotonic();
         let round = self.backlog.fenced();
         let polling = async {
-            match session.is_brief && link.revision >= BRIEF_REVISION {
-                true => {
-                    link.client
-                        .brief_events(within(wait), id, after, seen)
-                        .await
-                }
-                false => {
-                    link.client
-                        .events(within(wait), id, after, seen, report)
-                        .await
-                }
+            match session.is_brief {
+                true => link.brief_events(within(wait), id, after, seen).await,
+                false => link.events(within(wait), id, after, seen, report).await,
             }
         };
         let reply = target

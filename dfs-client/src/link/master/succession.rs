@@ -1,6 +1,6 @@
 //! Records the session in the journal, and continues the session of an earlier process.
 
-use super::Master;
+use super::{Master, MasterLink};
 use crate::{
     error::Error,
     link::{lease::Reply, session::Session, tickets::Tickets},
@@ -8,12 +8,9 @@ use crate::{
     record::SessionRecord,
 };
 use dfs_proto::{
-    error::FsError,
     id::{COUNTER_BITS, InodeId, SessionId},
-    service::MasterClient,
     session::Holdings,
     timing::Timing,
-    wire::{MACHINES_REVISION, Revised, SQUASH_REVISION},
 };
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -72,7 +69,6 @@ impl Master {
             tickets: Tickets::new(record.id, self.journal.first_number()),
             synced: 0.into(),
             has_outbox: false.into(),
-            can_lose_locks: false.into(),
             confirmed_epoch: 0.into(),
             has_short_leases: record.has_short_leases.into(),
             is_brief: false,
@@ -92,12 +88,7 @@ impl Master {
 
     /// Fetches the extent of the root squash, which neither a grant nor a record has.
     pub(crate) async fn learn_squash(&self, session: &Session) -> Result<(), Error> {
-        let send = |Revised { client, revision }: Revised<MasterClient>, context| async move {
-            match revision {
-                SQUASH_REVISION.. => client.squashes_root(context).await,
-                _ => Ok(Ok(false)),
-            }
-        };
+        let send = |link: MasterLink, context| async move { link.squashes_root(context).await };
         let is_full = session.squash && self.until_answered("the rights", None, send).await?;
         session.squashes_root.store(is_full, Ordering::Release);
         Ok(())
@@ -109,14 +100,8 @@ impl Master {
         session: SessionId,
         after: InodeId,
     ) -> Result<Reply<Holdings>, Error> {
-        let send = |Revised { client, revision }: Revised<MasterClient>, context| async move {
-            match revision {
-                MACHINES_REVISION.. => client.holdings(context, session, after).await,
-                _ => Ok(Err(FsError::Invalid(
-                    "the master runs an earlier release; upgrade it first".to_owned(),
-                ))),
-            }
-        };
+        let send =
+            |link: MasterLink, context| async move { link.holdings(context, session, after).await };
         Ok(self.reply(self.until_answered("the open files", None, send).await?, 0))
     }
 }

@@ -1,12 +1,10 @@
 //! The call about volumes.
 
-use super::Master;
+use super::{Master, MasterLink};
 use crate::error::Error;
 use dfs_proto::{
     error::FsError,
-    service::MasterClient,
     volume::{Standing, Tenure, VolumeCall},
-    wire::{Revised, VOLUMES_REVISION},
 };
 
 impl Master {
@@ -16,10 +14,10 @@ impl Master {
         loop {
             let (stamp, session) = (self.lease.stamp(), self.session().await?);
             let id = session.id;
-            let send = |Revised { client, revision }: Revised<MasterClient>, context| async move {
-                match revision {
-                    VOLUMES_REVISION.. => client.volume(context, id, call).await,
-                    _ => Ok(Err(FsError::NotPermitted)),
+            let send = |link: MasterLink, context| async move {
+                match link.is_previous {
+                    false => link.volume(context, id, call).await,
+                    true => Ok(Err(FsError::NotPermitted)),
                 }
             };
             let answer = match self.until_answered("a volume", None, send).await {

@@ -6,7 +6,6 @@ use dfs_proto::{
     block::BlockPlace,
     id::{BlockId, MinionId},
     minion::Liveness,
-    wire::{COLD_REVISION, Revised},
 };
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -75,21 +74,11 @@ impl Minions {
 
     async fn fetch_cuts(&self, minion: MinionId, place: &BlockPlace) -> Vec<(u32, MinionId)> {
         let what = ("the cuts of a block", 10 * WAIT_MAX);
-        let call = self.call(
-            minion,
-            None,
-            what,
-            |Revised { client, revision }, context| async move {
-                match revision >= COLD_REVISION {
-                    true => {
-                        client
-                            .cuts(context, place.capability.clone(), place.block)
-                            .await
-                    }
-                    false => Ok(Ok(Vec::new())),
-                }
-            },
-        );
+        let call = self.call(minion, None, what, |client, context| async move {
+            client
+                .cuts(context, place.capability.clone(), place.block)
+                .await
+        });
         timeout(WAIT_MAX, call)
             .await
             .ok()

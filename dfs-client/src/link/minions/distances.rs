@@ -162,7 +162,7 @@ impl Minions {
             let (link, mut took) = (self.pool.control_of(who, &addresses).await.ok()?, PING_MAX);
             for _ in 0..PINGS {
                 let sent = self.now();
-                link.client.whoami(within(PING_MAX)).await.ok()?;
+                link.whoami(within(PING_MAX)).await.ok()?;
                 took = took.min(self.now().saturating_sub(sent));
                 record(who.0, took, false);
                 if took < MARGIN {

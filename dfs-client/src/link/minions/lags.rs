@@ -88,7 +88,7 @@ impl Minions {
         let began = self.clock.monotonic();
         let answer = async {
             match self.pool.control_of((minion, identity), &addresses).await {
-                Ok(link) => link.client.whoami(within(PING_MAX * 2)).await.ok(),
+                Ok(link) => link.whoami(within(PING_MAX * 2)).await.ok(),
                 Err(DialError::TimedOut { .. }) => std::future::pending().await,
                 Err(_) => None,
             }

@@ -7,9 +7,8 @@ use dfs_client::Dfs;
 use dfs_host::disk::{peer_groups, receive_file};
 use dfs_proto::{
     error::FsError,
-    mount::{proving_relay_names, relay_names},
-    service::AdminClient,
-    wire::{Address, Link, PROTOCOL_VERSION, Pool, PoolSettings, Revised, channel},
+    mount::relay_names,
+    wire::{Address, Forwarder, Link, PROTOCOL_VERSION, Pool, PoolSettings, channel},
 };
 use futures::StreamExt;
 use std::{collections::HashMap, io, path::PathBuf, sync::Arc, time::Duration};
@@ -49,24 +48,16 @@ pub(in crate::mount) async fn serve(device: String, point: PathBuf, dfs: Dfs) {
     while !has_socket && !ids::are_mapped() && dfs.keyring().principal().is_none() {
         let _ = timeout(IDENTITY_POLL, dfs.keyring().changed()).await;
     }
-    let bind = |names: fn(&str, u32) -> String| {
-        let prefix = names(&device, PROTOCOL_VERSION.into());
-        listen(&format!("{prefix}{}", std::process::id()))
-    };
-    let (plain, proving) = match (bind(relay_names), bind(proving_relay_names)) {
-        (Ok(plain), Ok(proving)) => (plain, proving),
-        (Err(error), _) | (_, Err(error)) => {
-            return tracing::warn!("cannot open the relay socket for `dfs`: {error}");
-        }
+    let prefix = relay_names(&device, PROTOCOL_VERSION.into());
+    let listener = match listen(&format!("{prefix}{}", std::process::id())) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::warn!("cannot open the relay socket for `dfs`: {error}"),
     };
     let relay = Arc::new(Relay { dfs, device, point });
     let mut shares: HashMap<u32, Arc<Semaphore>> = HashMap::new();
     let mut links = JoinSet::new();
     loop {
-        let (accepted, proves) = tokio::select! {
-            accepted = plain.accept() => (accepted, false),
-            accepted = proving.accept() => (accepted, true),
-        };
+        let accepted = listener.accept().await;
         let accepted = accepted.and_then(|(stream, _)| Ok((stream.peer_cred()?.uid(), stream)));
         let Ok((uid, stream)) = accepted else {
             sleep(ACCEPT_RETRY).await;
@@ -79,7 +70,7 @@ pub(in crate::mount) async fn serve(device: String, point: PathBuf, dfs: Dfs) {
         if let Ok(permit) = share.try_acquire_owned()
             && links.len() < LINKS_MAX
         {
-            let link = serve_link(relay.clone(), stream, proves, Arc::new(permit));
+            let link = serve_link(relay.clone(), stream, Arc::new(permit));
             let link = timeout(LINK_AGE_MAX, link);
             links.spawn(async move {
                 if let Ok(Err(error)) = link.await {
@@ -90,46 +81,39 @@ pub(in crate::mount) async fn serve(device: String, point: PathBuf, dfs: Dfs) {
     }
 }
 
-/// Identifies the peer by /proc, or else by the descriptor that a link which `proves` requests.
+/// Identifies the peer by /proc, or else by a descriptor that it sends on request.
 async fn identify(
     relay: Arc<Relay>,
     stream: &mut UnixStream,
-    proves: bool,
     permit: Arc<OwnedSemaphorePermit>,
 ) -> io::Result<Peer> {
     let (peer, mount) = (stream.peer_cred()?, relay.clone());
     let seen = spawn_blocking(move || Peer::of(peer, &mount.device, &mount.point)).await??;
-    if proves {
-        stream.write_u8(seen.is_none().into()).await?;
+    stream.write_u8(seen.is_none().into()).await?;
+    if let Some(user) = seen {
+        return Ok(user);
     }
-    match (seen, proves) {
-        (Some(user), _) => Ok(user),
-        (None, false) => Err(io::Error::other("/proc does not show the process")),
-        (None, true) => {
-            let groups = peer_groups(&*stream)?;
-            let root = stream.async_io(Interest::READABLE, || receive_file(&*stream));
-            let root = root.await?.ok_or(io::ErrorKind::InvalidData)?;
-            // Another file system's descriptor can block the thread, which then counts as a link.
-            let check = move || {
-                let user = Peer::holding(peer, groups, root, &relay.device);
-                drop(permit);
-                user
-            };
-            spawn_blocking(check).await?
-        }
-    }
+    let groups = peer_groups(&*stream)?;
+    let root = stream.async_io(Interest::READABLE, || receive_file(&*stream));
+    let root = root.await?.ok_or(io::ErrorKind::InvalidData)?;
+    // Another file system's descriptor can block the thread, which then counts as a link.
+    let check = move || {
+        let user = Peer::holding(peer, groups, root, &relay.device);
+        drop(permit);
+        user
+    };
+    spawn_blocking(check).await?
 }
 
 /// Answers one user's requests, one at a time.
 async fn serve_link(
     relay: Arc<Relay>,
     mut stream: UnixStream,
-    proves: bool,
     permit: Arc<OwnedSemaphorePermit>,
 ) -> io::Result<()> {
-    let peer = identify(relay.clone(), &mut stream, proves, permit.clone()).await?;
+    let peer = identify(relay.clone(), &mut stream, permit.clone()).await?;
     let link = Link::other(stream, &format!("user {}", peer.user.uid));
-    let pool: Pool<Revised<AdminClient>> = Pool::new(PoolSettings {
+    let pool: Pool<Forwarder> = Pool::new(PoolSettings {
         keyring: relay.dfs.keyring().clone(),
         ..PoolSettings::default()
     });

@@ -3,6 +3,7 @@
 use super::{bounds::Bounds, squash::Need};
 use crate::leader::Leader;
 use bytes::Bytes;
+use dfs_host::admin_calls::{self, Use};
 use dfs_proto::{
     attr::Attr,
     error::FsError,
@@ -23,100 +24,29 @@ pub(crate) struct AdminReply<'a> {
 }
 
 /// Checks and translates a limited client's request. Returns the result of a `find`.
-#[expect(clippy::too_many_lines, reason = "one exhaustive match of all calls")]
 fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>, FsError> {
-    use AdminRequest as Call;
-    let mut found = None;
-    let admitted = match request {
-        Call::Status {}
-        | Call::Snapshots {}
-        | Call::Masters {}
-        | Call::MastersBehind {}
-        | Call::DiskNotes {}
-        | Call::OffsiteProgress {}
-        | Call::Fleet {}
-        | Call::Remover { .. }
-        | Call::Facts { .. }
-        | Call::Condition { .. } => Ok(()),
-        // The request names no inode, and its path begins at the client's root.
-        Call::Diff { .. } => Ok(()),
-        // The service still checks that the path is absolute.
-        Call::Find { path } => {
-            let resolved = find(bounds, path);
-            path.truncate(1);
-            resolved.map(|attr| found = Some(attr))
+    if !admin_calls::callers_of(request).admits_limited {
+        let why = "a limited client may not administer the file system";
+        return Err(FsError::Denied(why.to_owned()));
+    }
+    for (inode, how) in admin_calls::row(request).inodes {
+        if how == Use::Erase {
+            bounds.check_writable()?;
         }
-        Call::List { inode, .. } | Call::Layout { inode, .. } | Call::Holders { inode, .. } => {
-            bounds.admit(inode, Need::Read)
-        }
-        Call::Target { inode } | Call::QuotasOf { inode } => bounds.admit(inode, Need::Stat),
-        Call::HistoryAs { subject, .. } | Call::Removals { subject, .. } => {
-            bounds.admit(&mut subject.directory, Need::Read)
-        }
-        Call::Usage { request, .. } => bounds.admit(&mut request.directory, Need::Read),
-        Call::UndoAs { request, .. } => bounds.admit(&mut request.subject.directory, Need::Write),
-        Call::CloneTree { request, to, .. } => bounds
-            .admit(&mut request.subject.directory, Need::Read)
-            .and_then(|()| bounds.admit(to, Need::Write)),
-        Call::ForgetAs { subject, .. }
-        | Call::Erase { subject, .. }
-        | Call::PollErase { subject, .. } => bounds
-            .check_writable()
-            .and_then(|()| bounds.admit(&mut subject.directory, Need::Read)),
-        Call::SetQuota { .. }
-        | Call::RemoveQuota { .. }
-        | Call::SetDefaultQuota { .. }
-        | Call::QuotaRules { .. }
-        | Call::Quotas { .. }
-        | Call::SetPolicy { .. }
-        | Call::Policies { .. }
-        | Call::SnapshotSpace {}
-        | Call::Occupancy {}
-        | Call::Evictions {}
-        | Call::SnapshotDirectories {}
-        | Call::SnapshotCauses {}
-        | Call::SetSnapshotFloor { .. }
-        | Call::SetExclusion { .. }
-        | Call::Exclusions {}
-        | Call::Drain { .. }
-        | Call::Lead { .. }
-        | Call::Leave { .. }
-        | Call::Hindrances { .. }
-        | Call::Events { .. }
-        | Call::ExpectBackup { .. }
-        | Call::ConfirmBackup { .. }
-        | Call::BackupSpace {}
-        | Call::LastCopies { .. }
-        | Call::ClearMounts { .. }
-        | Call::NameSnapshot { .. }
-        | Call::RemoveSnapshot { .. }
-        | Call::Offsite { .. }
-        | Call::OffsiteDetails {}
-        | Call::SetCold { .. }
-        | Call::ColdRules {}
-        | Call::Propagated {}
-        | Call::RemoveMaster { .. }
-        | Call::RemoveMinion { .. }
-        | Call::Blocks { .. }
-        | Call::BlocksOf { .. }
-        | Call::LostFiles { .. }
-        | Call::PathsOf { .. }
-        | Call::Heal { .. }
-        | Call::Compare { .. }
-        | Call::CheckTables { .. }
-        | Call::Inspect { .. }
-        | Call::Activity {}
-        | Call::Users {}
-        | Call::TakeSnapshot {}
-        | Call::SetRetention { .. }
-        | Call::History { .. }
-        | Call::Undo { .. }
-        | Call::Forget { .. }
-        | Call::Backup { .. } => Err(FsError::Denied(
-            "a limited client may not administer the file system".to_owned(),
-        )),
+        let need = match how {
+            Use::Stat => Need::Stat,
+            Use::Read | Use::Erase => Need::Read,
+            Use::Write => Need::Write,
+        };
+        bounds.admit(inode, need)?;
+    }
+    let AdminRequest::Find { path } = request else {
+        return Ok(None);
     };
-    admitted.map(|()| found)
+    let found = find(bounds, path);
+    // The service still checks that the path is absolute.
+    path.truncate(1);
+    found.map(Some)
 }
 
 /// Checks a request against `rights` and translates it. The result translates the response; an
@@ -126,18 +56,8 @@ pub(crate) fn admit<'a>(
     rights: Rights,
     request: &mut AdminRequest,
 ) -> Result<Option<AdminReply<'a>>, FsError> {
-    use AdminRequest as Call;
     let bounds = Bounds { leader, rights };
-    if let Call::HistoryAs { asker, .. }
-    | Call::Removals { asker, .. }
-    | Call::UndoAs { asker, .. }
-    | Call::ForgetAs { asker, .. }
-    | Call::Erase { asker, .. }
-    | Call::Usage { asker, .. }
-    | Call::PollErase { asker, .. }
-    | Call::Diff { asker, .. }
-    | Call::CloneTree { asker, .. } = request
-    {
+    if let Some(asker) = admin_calls::row(request).asker {
         limit(bounds, asker)?;
     }
     if rights == Rights::default() {

@@ -4,7 +4,6 @@ use super::Guard;
 use super::{link::Guarded, table::Call};
 use crate::{
     access::{
-        audited,
         calls::{JoinService, TrustService},
         confine,
     },
@@ -12,6 +11,7 @@ use crate::{
     trust::capability,
     volumes,
 };
+use dfs_host::admin_calls;
 use dfs_proto::service::{
     Admin, AdminRequest, AdminResponse, Clearance, Join, JoinRequest, JoinResponse, Trust,
     TrustRequest, TrustResponse,
@@ -23,36 +23,6 @@ use tarpc::{ServerError, context::Context, server::Serve};
 
 /// The longest absence that a machine may announce without an administrator.
 const OWN_LEAVE_MAX: Duration = Duration::from_secs(3600);
-
-/// Removes what only an administrator may see.
-fn reduce_to_health(reply: &mut AdminResponse) {
-    match reply {
-        AdminResponse::Status(Ok(status)) => status.reduce_to_health(),
-        AdminResponse::Fleet(Ok(fleet)) => fleet.reduce_to_health(),
-        AdminResponse::Condition(Ok(condition)) => condition.reduce_to_health(),
-        AdminResponse::Facts(Ok(facts)) => facts.reduce_to_health(),
-        // `dfs status` and `dfs policy show` ask for these, and a refusal would be logged.
-        AdminResponse::Evictions(Ok(evictions)) => evictions.clear(),
-        AdminResponse::Exclusions(Ok(paths)) => paths.clear(),
-        _ => {}
-    }
-}
-
-fn is_past(request: &AdminRequest) -> bool {
-    matches!(
-        request,
-        AdminRequest::Undo { .. }
-            | AdminRequest::HistoryAs { .. }
-            | AdminRequest::Removals { .. }
-            | AdminRequest::UndoAs { .. }
-            | AdminRequest::ForgetAs { .. }
-            | AdminRequest::Erase { .. }
-            | AdminRequest::Usage { .. }
-            | AdminRequest::PollErase { .. }
-            | AdminRequest::Diff { .. }
-            | AdminRequest::CloneTree { .. }
-    )
-}
 
 impl Guard {
     /// Whether the request is within a client's right to manage its subtree.
@@ -73,19 +43,11 @@ impl Guard {
                 .is_some_and(|client| self.leader.machines().managing.contains(&client))
     }
 
-    /// Withdraws the details that the caller may not see.
-    fn narrow(&self, request: &mut AdminRequest, sees_all: bool, is_confined: bool) {
-        let clearance = match (is_confined, sees_all) {
+    fn clearance(&self, sees_all: bool, is_confined: bool) -> Clearance {
+        match (is_confined, sees_all) {
             (false, true) => Clearance::Administrator,
             (false, false) if self.identity(Role::Client).is_some() => Clearance::Client,
             _ => Clearance::Anyone,
-        };
-        match request {
-            AdminRequest::Holders { is_detailed, .. } => {
-                *is_detailed &= clearance == Clearance::Administrator
-            }
-            AdminRequest::Facts { wanted } => wanted.limit(clearance),
-            _ => {}
         }
     }
 
@@ -134,7 +96,7 @@ impl Serve for Guarded<AdminService> {
         }
         // A caller on the socket may do everything, unless it names an identity with another root.
         // The past is read and changed only within the rights of the named identity.
-        let is_past = is_past(&request);
+        let is_past = admin_calls::row(&mut request).asker.is_some();
         let rights = (!manages).then(|| guard.access.rights());
         let rights =
             rights.filter(|rights| guard.is_certified() || is_past || rights.below.is_some());
@@ -160,10 +122,10 @@ impl Serve for Guarded<AdminService> {
         };
         let administrator = guard.identity(Role::Admin).or(guard.identity(Role::Master));
         let sees_all = !guard.is_certified() || administrator.is_some();
-        guard.narrow(&mut request, sees_all, confined.is_some());
-        let audited = audited::audited(&request);
+        admin_calls::narrow(&mut request, guard.clearance(sees_all, confined.is_some()));
+        let audited = admin_calls::row(&mut request).audit;
         let mut reply = service.serve().serve(context, request).await?;
-        if let Some((action, detail)) = audited.filter(|_| audited::took_effect(&reply))
+        if let Some((action, detail)) = audited.filter(|_| admin_calls::took_effect(&reply))
             && let Err(error) = guard
                 .leader
                 .trust
@@ -182,7 +144,7 @@ impl Serve for Guarded<AdminService> {
             holders.is_read_only = guard.access.rights().read_only;
         }
         if !sees_all {
-            reduce_to_health(&mut reply);
+            admin_calls::reduce_to_health(&mut reply);
         }
         Ok(reply)
     }

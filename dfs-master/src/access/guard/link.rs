@@ -49,15 +49,15 @@ impl Guard {
         let Some(class) = Class::of(self.access.caller()) else {
             return Ok(());
         };
-        if call.allowed().contains(&class) {
+        if call.allowed().any(|one| one == class) {
             return Ok(());
         }
         let caller = match self.access.principal() {
             Some(principal) => principal.to_string(),
             None => "a caller without an identity".to_owned(),
         };
-        let role = call.allowed().iter().find_map(|class| match class {
-            Class::Certified(role) => Some(*role),
+        let role = call.allowed().find_map(|class| match class {
+            Class::Certified(role) => Some(role),
             Class::Open | Class::Anonymous => None,
         });
         let local = "run `sudo dfs` on a master's machine";

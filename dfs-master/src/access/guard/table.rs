@@ -1,8 +1,9 @@
 //! The permission table (T2): the callers that may make each call of the master's services.
 //!
 //! The macro expands to exhaustive matches, so a new call does not compile without a line here.
-//! A caller on the master's own socket may make every call.
+//! The admin service has its rows in dfs-host, because mounts relay it. A caller on the master's own socket may make every call.
 
+use dfs_host::admin_calls;
 use dfs_proto::{
     error::FsError,
     service::{
@@ -42,7 +43,7 @@ pub(super) trait Call: tarpc::RequestName {
     type Reply;
 
     /// The remote callers that may make this call.
-    fn allowed(&self) -> &'static [Class];
+    fn allowed(&self) -> impl Iterator<Item = Class>;
 
     /// The reply that refuses this call.
     fn refuse(&self, error: FsError) -> Self::Reply;
@@ -53,10 +54,11 @@ macro_rules! permit {
         impl Call for $request {
             type Reply = $reply;
 
-            fn allowed(&self) -> &'static [Class] {
-                match self {
+            fn allowed(&self) -> impl Iterator<Item = Class> {
+                let classes: &[Class] = match self {
                     $($($request::$call { .. })|+ => &$classes,)+
-                }
+                };
+                classes.iter().copied()
             }
 
             fn refuse(&self, error: FsError) -> $reply {
@@ -89,23 +91,17 @@ permit! { ControlRequest, ControlResponse,
     [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe, Stripe, StripeNews, Observe, BlockSources, Scrubbed],
 }
 
-permit! { AdminRequest, AdminResponse,
-    [OPEN, ADMIN, CLIENT] => [Status, Find, List, Layout, Target, QuotasOf, Snapshots, History, Undo, HistoryAs, UndoAs, ForgetAs],
-    [OPEN, ADMIN] => [
-        SetQuota, RemoveQuota, Quotas, SetPolicy, Policies, Drain, RemoveMinion, Blocks, BlocksOf,
-        PathsOf, Heal, Compare, CheckTables, Backup, Inspect, Activity, TakeSnapshot, SetRetention, Forget,
-    ],
-    [OPEN, ADMIN, CLIENT] => [SnapshotSpace, Occupancy, Evictions, Exclusions, Masters, MastersBehind],
-    [OPEN, ADMIN] => [SnapshotDirectories, SnapshotCauses, SetSnapshotFloor, SetExclusion, Lead, RemoveMaster],
-    [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances, DiskNotes, OffsiteProgress],
-    [OPEN, ADMIN] => [ConfirmBackup],
-    [OPEN, ADMIN, CLIENT] => [BackupSpace],
-    [OPEN, ADMIN] => [SetDefaultQuota, QuotaRules],
-    [OPEN, ADMIN, MINION] => [Leave, LastCopies],
-    [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition, Facts],
-    [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],
-    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules, Usage, Diff, PollErase, Holders, Removals, Remover],
-    [OPEN, ADMIN] => [LostFiles, SetCold, Propagated, OffsiteDetails, Users],
+impl Call for AdminRequest {
+    type Reply = AdminResponse;
+
+    fn allowed(&self) -> impl Iterator<Item = Class> {
+        let roles = admin_calls::callers_of(self).roles.iter();
+        roles.map(|role| Class::Certified(*role)).chain([OPEN])
+    }
+
+    fn refuse(&self, error: FsError) -> AdminResponse {
+        admin_calls::refusal(self)(error)
+    }
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.

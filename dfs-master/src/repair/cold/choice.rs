@@ -76,7 +76,7 @@ impl PlacementInputs<'_> {
         }
     }
 
-    /// Whether the default age waits for its beginning. Until then, no row stops an earlier build.
+    /// Whether the default age waits for its beginning.
     pub(crate) fn gives_notice(&self) -> bool {
         self.settings.after == ColdAfter::Auto
             && self.settings.auto_from.is_none()
@@ -103,14 +103,14 @@ impl PlacementInputs<'_> {
 
     /// Whether the minion has space to spare for a copy of a coded block.
     pub(crate) fn spares_room(&self, minion: MinionId, form: &Form) -> bool {
-        let one = self.for_copies.0.iter().find(|one| one.minion == minion);
+        let one = self.minions.iter().find(|one| one.minion == minion);
         !self.is_short
             && one.is_some_and(|one| room::spares(one, form.row.sealed().unwrap_or(0).into()))
     }
 
     /// Whether a silence has lasted so many repair delays, or the set of live minions has.
     fn has_lasted(&self, silence: Duration, delays: u32) -> bool {
-        silence.max(self.calm) >= self.for_copies.1.patience.saturating_mul(delays)
+        silence.max(self.calm) >= self.wanted.patience.saturating_mul(delays)
     }
 
     /// A staying minion that may return soon, so that a new stripe would be needlessly narrow.
@@ -426,7 +426,7 @@ impl Choice {
 
 /// Begins the default `auto` once its notice has run out.
 async fn announce(inputs: &PlacementInputs<'_>) -> Result<(), FsError> {
-    if !inputs.gives_notice() || !inputs.outdated.is_empty() || inputs.require_masters().is_err() {
+    if !inputs.gives_notice() {
         return Ok(());
     }
     match inputs

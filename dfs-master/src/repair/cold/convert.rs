@@ -58,12 +58,8 @@ impl PlacementInputs<'_> {
     /// The reason why no block gets a stripe for this reason now, as a clause.
     pub(super) fn obstacle(&self, reason: Reason) -> Option<String> {
         let is_optional = reason != Reason::Needed;
-        if self.require_masters().is_err() {
-            Some("waits for a master that is silent or runs an earlier release".to_owned())
-        } else if self.repair.host.has_unequal_settings() {
+        if self.repair.host.has_unequal_settings() {
             Some("waits for equal settings on all masters".to_owned())
-        } else if let Some(host) = self.outdated.first().filter(|_| is_optional) {
-            Some(format!("waits for the upgrade of {host}"))
         } else if let Some(host) = self.awaited().filter(|_| is_optional) {
             Some(format!("waits for the minion on {host}"))
         } else {
@@ -101,13 +97,7 @@ impl PlacementInputs<'_> {
         } else {
             self.good_copies(form)
         };
-        let roster = self.repair.minions.roster.lock();
-        readers.retain(|minion| {
-            self.serves(*minion)
-                && roster
-                    .get(*minion)
-                    .is_some_and(|member| member.knows_stripes())
-        });
+        readers.retain(|minion| self.serves(*minion));
         readers
     }
 }

@@ -7,7 +7,6 @@ use super::{
 };
 use crate::{
     folder,
-    leader_base::COLD_LEVEL,
     repair::{
         replica_plan::{RepairMinion, Wanted},
         state::Repair,
@@ -29,12 +28,8 @@ use std::{collections::BTreeMap, time::Duration};
 /// The minions, free space and settings from which one tick plans stripes and copies.
 pub(crate) struct PlacementInputs<'a> {
     pub(super) repair: &'a Repair,
-    /// The minions for copies.
-    pub(crate) for_copies: (Vec<RepairMinion>, Wanted),
-    /// The same for shards: a minion of an earlier build has no disk for them.
-    pub(super) minions: Vec<RepairMinion>,
-    /// The hosts of such minions.
-    pub(super) outdated: Vec<String>,
+    pub(crate) minions: Vec<RepairMinion>,
+    pub(crate) wanted: Wanted,
     pub(super) settings: ColdRow,
     /// The use of the staying minions' disks, in thousandths.
     pub(super) fill: u64,
@@ -48,11 +43,10 @@ pub(crate) struct PlacementInputs<'a> {
 
 impl<'a> PlacementInputs<'a> {
     pub(crate) fn of(repair: &'a Repair) -> Result<PlacementInputs<'a>, FsError> {
-        let (for_copies, now) = (repair.planning_inputs(), repair.now());
-        let (mut minions, mut outdated, mut used, mut room) =
-            (for_copies.0.clone(), Vec::new(), 0, 0);
+        let ((minions, wanted), now) = (repair.planning_inputs(), repair.now());
+        let (mut used, mut room) = (0, 0);
         for one in minions
-            .iter_mut()
+            .iter()
             .filter(|one| !one.leaves && one.liveness != Liveness::Dead)
         {
             let roster = repair.minions.roster.lock();
@@ -63,10 +57,6 @@ impl<'a> PlacementInputs<'a> {
                 used + u128::from(member.room() - member.free()),
                 room + u128::from(member.room()),
             );
-            if one.liveness == Liveness::Alive && !member.knows_stripes() {
-                one.has_disk = false;
-                outdated.push(one.host.clone());
-            }
         }
         let members = minions
             .iter()
@@ -84,9 +74,8 @@ impl<'a> PlacementInputs<'a> {
         let is_short = repair.space.grants.lock().is_short(now);
         Ok(PlacementInputs {
             repair,
-            for_copies,
+            wanted,
             minions,
-            outdated,
             settings,
             fill,
             is_short,
@@ -95,10 +84,9 @@ impl<'a> PlacementInputs<'a> {
         })
     }
 
-    /// Logs a change. The first one waits for every master (M10), and makes earlier builds refuse the folder.
+    /// Logs a change. The first one makes earlier builds refuse the folder.
     pub(super) async fn log(&self, change: ColdChange) -> Result<(), FsError> {
         let repair = self.repair;
-        self.require_masters()?;
         if !repair.cold.lock().has_raised_format {
             folder::raise_format(&*repair.host.disk)
                 .map_err(|error| FsError::Unavailable(error.to_string()))?;
@@ -120,11 +108,6 @@ impl<'a> PlacementInputs<'a> {
         Ok(())
     }
 
-    pub(super) fn require_masters(&self) -> Result<(), FsError> {
-        let exists = self.repair.reader.view_tables().has::<ColdRow>(())?;
-        self.repair.require_all(exists, COLD_LEVEL)
-    }
-
     pub(super) fn minion(&self, minion: MinionId) -> Option<&RepairMinion> {
         self.minions.iter().find(|one| one.minion == minion)
     }
@@ -144,7 +127,7 @@ impl<'a> PlacementInputs<'a> {
     /// The copies that the block's files want.
     pub(super) fn copies(&self, row: &BlockRow) -> usize {
         let staying = self.minions.iter().filter(|one| !one.leaves).count();
-        row.wants.copies(self.for_copies.1.copies, staying)
+        row.wants.copies(self.wanted.copies, staying)
     }
 
     /// The tolerance of so many copies, and the widest shape that the live minions allow.
@@ -166,12 +149,7 @@ impl<'a> PlacementInputs<'a> {
 
     pub(super) fn health<'s>(&'s self, stripe: &'s StripeRow) -> Health<'s> {
         let is_damaged = |shard, minion| self.repair.replicas.is_damaged(shard, minion);
-        Health::of(
-            stripe,
-            &self.minions,
-            self.for_copies.1.patience,
-            is_damaged,
-        )
+        Health::of(stripe, &self.minions, self.wanted.patience, is_damaged)
     }
 
     /// The minions that serve an intact copy.

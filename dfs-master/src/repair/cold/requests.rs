@@ -89,7 +89,7 @@ pub(crate) async fn set(repair: &Repair, setting: ColdSetting) -> Result<(), FsE
         repair.sessions.drain_all().await?;
     }
     let inputs = PlacementInputs::of(repair)?;
-    let (racks, copies) = (racks(&inputs.minions), inputs.for_copies.1.copies);
+    let (racks, copies) = (racks(&inputs.minions), inputs.wanted.copies);
     let refusal = match setting {
         ColdSetting::RackLosses(Some(losses)) if losses as usize >= racks.max(1) => Some(format!(
             "no data survives the loss of {losses} of {racks} racks; a minion's `rack` names its rack"
@@ -97,10 +97,6 @@ pub(crate) async fn set(repair: &Repair, setting: ColdSetting) -> Result<(), FsE
         ColdSetting::RackLosses(Some(losses)) if losses as usize >= copies => Some(format!(
             "{copies} copies survive no {losses} losses of any kind; raise the copies first"
         )),
-        ColdSetting::Rule(_, Some(ColdRule::Now)) => inputs
-            .outdated
-            .first()
-            .map(|host| format!("the minion on {host} runs an earlier release; upgrade it first")),
         _ => None,
     };
     refusal.map_or(Ok(()), |why| Err(FsError::Invalid(why)))?;

@@ -25,7 +25,7 @@ const TYPICAL_BYTES: u64 = 16 << 20;
 /// The form of the data, as of the last scan.
 pub(crate) fn status(repair: &Repair) -> Result<ColdStatus, FsError> {
     let inputs = PlacementInputs::of(repair)?;
-    let copies = inputs.for_copies.1.copies;
+    let copies = inputs.wanted.copies;
     let typical = Claim {
         bytes: (TYPICAL_BYTES, TYPICAL_BYTES),
         ..Claim::default()
@@ -86,10 +86,13 @@ fn idleness(inputs: &PlacementInputs<'_>) -> Result<Option<String>, FsError> {
     let (now, fill) = (inputs.repair.proposer.now(), inputs.fill / 10);
     Ok(match (inputs.settings.after, inputs.beginning()?) {
         (ColdAfter::Never, _) => Some("`dfs cold after never` is set".to_owned()),
-        _ if inputs.fill <= FILLS[0] => Some(format!("erasure coding starts at {} % full (now {fill} %)", FILLS[0] / 10)),
+        _ if inputs.fill <= FILLS[0] => Some(format!(
+            "erasure coding starts at {} % full (now {fill} %)",
+            FILLS[0] / 10
+        )),
         (_, from) => from.filter(|from| now < *from).map(|from| {
             format!(
-                "coding begins in {}, or with `dfs cold after auto`; that ends the way back to 0.2.0",
+                "coding begins in {}, or with `dfs cold after auto`",
                 span(from.millis_since(now))
             )
         }),

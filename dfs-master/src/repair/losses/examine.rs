@@ -16,7 +16,7 @@ use dfs_proto::{
     error::{BlockError, FsError},
     id::{BlockId, MinionId},
     service::{GAPS_PER_QUESTION_MAX, MinionClient},
-    wire::{LOSSES_REVISION, Pool, PoolSettings, Revised, within},
+    wire::{Pool, PoolSettings, within},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,14 +40,14 @@ enum Reply {
     All,
     Part,
     Nothing,
-    /// The minion is down, busy or of an earlier build, or its disk is out of service.
+    /// The minion is down or busy, or its disk is out of service.
     Unknown,
 }
 
 /// Examines blocks over one set of links.
 pub(super) struct Examiner<'a> {
     repair: &'a Repair,
-    links: Pool<Revised<MinionClient>>,
+    links: Pool<MinionClient>,
 }
 
 /// The present facts about a block.
@@ -241,8 +241,7 @@ impl Examiner<'_> {
         let asking = async {
             let addresses = roster.lock().get(minion)?.registration.addresses.clone();
             let addresses = Vec::from_iter(addresses.iter().filter_map(|text| text.parse().ok()));
-            let link = self.links.control_of(minion, &addresses).await.ok()?;
-            let client = (link.revision >= LOSSES_REVISION).then_some(link.client)?;
+            let client = self.links.control_of(minion, &addresses).await.ok()?;
             let mut gaps = Vec::new();
             for some in ranges.chunks(GAPS_PER_QUESTION_MAX) {
                 let lacks = client.gaps(within(ANSWER_MAX), block, some.to_vec(), reads);

@@ -4,10 +4,7 @@
 //! A preview only leases for reading, and logs nothing.
 
 use super::walk::{self, CONTENT_BYTES_MAX, Chosen, RESUME_AFTER};
-use crate::{
-    leader::Leader,
-    leader_base::{ACQUIRE_LEVEL, unexpected},
-};
+use crate::{leader::Leader, leader_base::unexpected};
 use dfs_meta::{
     blocks::extents,
     command::{Act, Outcome},
@@ -45,8 +42,6 @@ impl Leader {
         request: &Acquisition,
     ) -> Result<Logged<Vec<Acquired>>, FsError> {
         let (session, changes) = (ticket.session, request.intent == Intent::Change);
-        self.require_level(ACQUIRE_LEVEL)
-            .or(Err(FsError::NotPermitted))?;
         let since = self.now().saturating_sub(RESUME_AFTER);
         let quota = self.space.quota_of(request.directory)?;
         if let Some(quota) = quota.filter(|_| changes) {
@@ -116,8 +111,6 @@ impl Leader {
         ticket: Ticket,
         mut inodes: Vec<InodeId>,
     ) -> Result<Logged<Vec<InodeId>>, FsError> {
-        self.require_level(ACQUIRE_LEVEL)
-            .or(Err(FsError::NotPermitted))?;
         inodes.truncate(ACQUIRED_MAX as usize);
         let _pinned = self.sessions.pin(inodes.iter().copied());
         inodes.retain(|inode| {

@@ -9,7 +9,7 @@
 
 use crate::tables::{
     key::Key,
-    row::{self, Row, row},
+    row::{Row, row},
 };
 use dfs_proto::{
     block::{BlockPlace, Capability, Copies},
@@ -196,17 +196,11 @@ impl BlockRow {
 impl Row for BlockRow {
     type Id<'a> = BlockId;
     const VERSION: u8 = 2;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::BLOCK;
     const WHAT: &'static str = "block";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
         Key::Block(id)
-    }
-
-    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        // Version 1 predates directory policies.
-        (version == 1)
-            .then(|| row::with_end(bytes, &[1, 0, 0]))
-            .flatten()
     }
 }
 
@@ -261,6 +255,7 @@ impl FragmentedRow {
 impl Row for FragmentedRow {
     type Id<'a> = BlockId;
     const VERSION: u8 = 2;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::FRAGMENTED;
     const WHAT: &'static str = "fragmented block";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
@@ -269,10 +264,6 @@ impl Row for FragmentedRow {
 
     fn version(&self) -> u8 {
         1 + u8::from(self.lost.is_some())
-    }
-
-    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        (version == 1).then(|| row::with_end(bytes, &[0]))?
     }
 }
 
@@ -288,6 +279,7 @@ row!(HolesRow, "holes of a block", id: BlockId => Key::Holes(id));
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::row;
     use crate::tables::rows::golden;
 
     fn row() -> BlockRow {

@@ -1,9 +1,6 @@
 //! The inode row (`I inode`): attributes, storage state, quota and policy.
 
-use crate::tables::{
-    key::Key,
-    row::{self, Row},
-};
+use crate::tables::{key::Key, row::Row};
 use dfs_proto::{
     attr::{Acls, Attr, FileKind},
     block::Copies,
@@ -227,25 +224,18 @@ impl InodeRow {
 impl Row for InodeRow {
     type Id<'a> = InodeId;
     const VERSION: u8 = 3;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::INODE;
     const WHAT: &'static str = "inode";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
         Key::Inode(id)
-    }
-
-    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        // Version 2 has no exclusion, and version 1 no policy either.
-        match version {
-            1 => row::with_end(bytes, &[0, 0]),
-            2 => row::with_end(bytes, &[0]),
-            _ => None,
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::row;
     use crate::tables::rows::golden;
 
     #[test]

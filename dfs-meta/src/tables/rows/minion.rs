@@ -1,9 +1,6 @@
 //! The minion row (`M minion`): its latest registration, drain state and owner.
 
-use crate::tables::{
-    key::Key,
-    row::{Row, with_end},
-};
+use crate::tables::{key::Key, row::Row};
 use dfs_proto::{id::MinionId, minion::Registration};
 use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
@@ -24,18 +21,11 @@ pub struct MinionRow {
 impl Row for MinionRow {
     type Id<'a> = MinionId;
     const VERSION: u8 = 3;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::MINION;
     const WHAT: &'static str = "minion";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
         Key::Minion(id)
-    }
-
-    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        match version {
-            1 => with_end(bytes, &[0, 0]),
-            2 => with_end(bytes, &[0]),
-            _ => None,
-        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::tables::{
     key::Key,
-    row::{self, Row, row},
+    row::{Row, row},
 };
 use dfs_proto::{
     block::Copies,
@@ -87,21 +87,18 @@ pub struct UncountedRow {
 impl Row for UncountedRow {
     type Id<'a> = InodeId;
     const VERSION: u8 = 2;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::UNCOUNTED;
     const WHAT: &'static str = "count";
 
     fn key<'a>(inode: Self::Id<'a>) -> Key<'a> {
         Key::Uncounted(inode)
-    }
-
-    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        // Version 1 propagated only quotas.
-        (version == 1).then(|| row::with_end(bytes, &[0])).flatten()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::row;
     use crate::tables::rows::golden;
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::tables::{
     key::Key,
-    row::{Row, row, with_end},
+    row::{Row, row},
 };
 use dfs_proto::{
     id::{BlockId, InodeId, SessionId},
@@ -39,6 +39,7 @@ pub struct SessionRow {
 impl Row for SessionRow {
     type Id<'a> = SessionId;
     const VERSION: u8 = 6;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::SESSION;
     const WHAT: &'static str = "session";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
@@ -47,17 +48,6 @@ impl Row for SessionRow {
 
     fn version(&self) -> u8 {
         5 + u8::from(self.silent_hours.is_some())
-    }
-
-    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        match version {
-            1 => with_end(bytes, &[0, 0, 0, 0, 0]),
-            2 => with_end(bytes, &[0, 0, 0, 0]),
-            3 => with_end(bytes, &[0, 0, 0]),
-            4 => with_end(bytes, &[0, 0]),
-            5 => with_end(bytes, &[0]),
-            _ => None,
-        }
     }
 }
 
@@ -80,18 +70,11 @@ pub struct OpenRow {
 impl Row for OpenRow {
     type Id<'a> = (SessionId, InodeId);
     const VERSION: u8 = 3;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::OPEN;
     const WHAT: &'static str = "open inode";
 
     fn key<'a>((session, inode): Self::Id<'a>) -> Key<'a> {
         Key::Open { session, inode }
-    }
-
-    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        match version {
-            1 => with_end(bytes, &[0, 0]),
-            2 => with_end(bytes, &[0]),
-            _ => None,
-        }
     }
 }
 

@@ -4,12 +4,7 @@
 
 use super::padding::Padding;
 use super::{leader::Knowledge, peer::PoolSettings, remembered::Remembered};
-use crate::{
-    log::SignedMark,
-    payload::Payload,
-    service::Question,
-    wire::{client::Revised, handshake::RELAY_REVISION},
-};
+use crate::{log::SignedMark, payload::Payload, service::Question};
 use crate::{
     service::{Located, LocatorClient},
     wire::{
@@ -201,16 +196,13 @@ async fn poll_all(settings: PoolSettings, knowledge: watch::Sender<Knowledge>) {
     }
 }
 
-async fn dial(
-    settings: &PoolSettings,
-    address: &Address,
-) -> Result<Revised<LocatorClient>, DialError> {
+async fn dial(settings: &PoolSettings, address: &Address) -> Result<LocatorClient, DialError> {
     let greeting = Greeting {
         service: ServiceKind::Locator,
         filesystem: (settings.filesystem)(),
     };
     let dialed = dial_as(&settings.keyring, address, &greeting, settings.dial_timeout).await?;
-    Ok(Revised::over(dialed.link))
+    Ok(LocatorClient::over(dialed.link))
 }
 
 async fn poll(settings: PoolSettings, address: Address, knowledge: watch::Sender<Knowledge>) {
@@ -250,7 +242,7 @@ async fn poll(settings: PoolSettings, address: Address, knowledge: watch::Sender
 
 /// Polls once.
 async fn ask(
-    link: &Revised<LocatorClient>,
+    link: &LocatorClient,
     address: &Address,
     knowledge: &watch::Sender<Knowledge>,
     known: Option<Located>,
@@ -261,21 +253,7 @@ async fn ask(
         None => LONE_POLL,
     });
     let (seen, is_relayed) = (knowledge.borrow().seen(), address.is_relayed());
-    if link.revision < RELAY_REVISION {
-        let located = link.client.leader(context, known).await?;
-        // Marks exist only once all masters are upgraded, so this one is from the past.
-        let is_past = knowledge
-            .borrow()
-            .seen()
-            .is_some_and(|(_, seen)| located.lineage <= seen.mark.lineage);
-        return if is_past && located.epoch.is_some() {
-            Err(RpcError::Shutdown)
-        } else {
-            Ok((located, None))
-        };
-    }
     let outlook = link
-        .client
         .watch(
             context,
             Question {
@@ -290,11 +268,7 @@ async fn ask(
 }
 
 /// Records a master's answers until the link fails.
-async fn listen(
-    link: Revised<LocatorClient>,
-    address: &Address,
-    knowledge: &watch::Sender<Knowledge>,
-) {
+async fn listen(link: LocatorClient, address: &Address, knowledge: &watch::Sender<Knowledge>) {
     let (mut last, mut padding) = (None::<Located>, Padding::default());
     loop {
         let is_follower = last.as_ref().is_some_and(|last| last.epoch.is_none());

@@ -8,7 +8,7 @@ use crate::{
 };
 use crate::{
     service::{Findings, LocatorClient},
-    wire::{client::Client, deadline::within, dial::Dialed, handshake::RELAY_REVISION},
+    wire::{client::Client, deadline::within, dial::Dialed},
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,11 +36,8 @@ pub async fn probe(
     pool.control_of(minion, &addresses).await
 }
 
-/// Asks the master behind a `Locator` link. A silent master, or one of an earlier build, has none.
+/// Asks the master behind a `Locator` link. A silent master has none.
 pub async fn findings(dialed: Dialed, timeout: Duration) -> Findings {
-    if dialed.link.revision < RELAY_REVISION {
-        return Findings::default();
-    }
     let locator = LocatorClient::over(dialed.link);
     locator.findings(within(timeout)).await.unwrap_or_default()
 }

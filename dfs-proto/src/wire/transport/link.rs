@@ -40,8 +40,8 @@ pub struct Link {
     /// The link ends when one of these completes.
     endings: Vec<BoxFuture<'static, ()>>,
     restricted: bool,
-    /// On a dialed link: the protocol revision in the listener's welcome.
-    pub(crate) revision: u8,
+    /// On a dialed link: whether the listener runs the previous release.
+    pub(crate) is_previous: bool,
 }
 
 #[derive(Debug, Default)]
@@ -74,7 +74,7 @@ impl Link {
             state: Arc::default(),
             endings: Vec::new(),
             restricted: false,
-            revision: 0,
+            is_previous: false,
         }
     }
 

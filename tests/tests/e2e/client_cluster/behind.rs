@@ -397,7 +397,12 @@ async fn nothing_is_deferred_on_a_closed_link() {
     let ours = writer(&cluster).await;
     let top = warm(&ours, "top").await;
     cluster.stop_master().await;
-    assert!(!ours.is_heard(Duration::from_millis(200)).await);
+    let mut asked = Box::pin(ours.sync_names());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(200), &mut asked)
+            .await
+            .is_err()
+    );
     let mut made = Box::pin(mkdir(&ours, top, "inside"));
     assert!((&mut made).now_or_never().is_none(), "the change waits");
     cluster.start_master().await;

@@ -1,8 +1,7 @@
 //! Tests reads and writes while a tap counts, edits or drops the messages of the daemons.
 
 use super::{
-    CALLER, Cluster, behind::mkdir, bytes, create, name, open, read, rename, tapped::Tapped, whole,
-    write,
+    CALLER, Cluster, bytes, create, name, open, read, rename, tapped::Tapped, whole, write,
 };
 use dfs_client::Error;
 use dfs_host::clock::Clock;
@@ -367,18 +366,4 @@ async fn a_recall_continues_at_once_under_a_restarted_master() {
     assert!(found == data);
     let pause = daemons.clock.monotonic() - restarted;
     assert!(pause < Duration::from_millis(500), "{pause:?}");
-}
-
-/// A mount fails a slow listing of its root unless the master is heard.
-#[tokio::test]
-async fn the_master_is_heard_while_deferred_changes_wait() {
-    let cluster = Tapped::simulated().await;
-    let dfs = cluster.writer().await;
-    let top = mkdir(&dfs, InodeId::ROOT, "top").await.unwrap();
-    let is_batch = |request: &MasterRequest| matches!(request, MasterRequest::Batch { .. });
-    let batches = cluster.master.count(is_batch);
-    cluster.master.on_request(move |request| !is_batch(request));
-    mkdir(&dfs, top, "deferred").await.unwrap();
-    eventually("a lost batch", async || batches() > 0).await;
-    assert!(dfs.is_heard(Duration::from_millis(100)).await);
 }

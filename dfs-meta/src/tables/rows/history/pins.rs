@@ -1,7 +1,7 @@
 //! The singleton row `C q`: the snapshots that names, readers, a clone and a backup retain.
 
 use crate::tables::key::{Counter, Key};
-use crate::tables::row::{Row, with_end};
+use crate::tables::row::Row;
 use dfs_proto::{
     id::{InodeId, SessionId},
     name::Name,
@@ -110,6 +110,7 @@ impl PinsRow {
 impl Row for PinsRow {
     type Id<'a> = ();
     const VERSION: u8 = 2;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::PINS;
     const WHAT: &'static str = "pins";
 
     fn key<'a>((): Self::Id<'a>) -> Key<'a> {
@@ -118,10 +119,6 @@ impl Row for PinsRow {
 
     fn version(&self) -> u8 {
         1 + u8::from(!self.jobs.is_empty())
-    }
-
-    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        with_end(bytes, &[0]).filter(|_| version == 1)
     }
 }
 

@@ -169,7 +169,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] Inspect { minion }
         [Admin] Activity {}
         [Client, Admin] SnapshotSpace {}
-        [Client, Admin] Occupancy {}
+        [Client, Minion, Master, Admin] RetiredOccupancy {}
         [Client, Admin] Evictions {}
         [Admin] SnapshotDirectories {}
         [Admin] SnapshotCauses {}
@@ -182,24 +182,24 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] RemoveMaster { member: 99 }
         [Client, Minion, Admin] Fleet {}
         [Client, Minion, Admin] DiskNotes {}
-        [Client, Minion, Admin] OffsiteProgress {}
+        [Client, Minion, Master, Admin] RetiredOffsiteProgress {}
         [Admin] OffsiteDetails {}
         [Client, Minion, Admin] Hindrances { machine: "none".to_owned() }
         [Minion, Admin] Leave { machine: "none".to_owned(), leave: dfs_proto::service::Leave::Cancelled }
         [Admin] Events { before: 1, limit: 1 }
         [Admin] ExpectBackup { within: None }
         [Admin] ConfirmBackup { stream: 0 }
-        [Client, Admin] BackupSpace {}
+        [Client, Minion, Master, Admin] RetiredBackupSpace {}
         [Client, Minion, Master, Admin] Condition { lists_sessions: true }
         [Client, Minion, Master, Admin] Facts { wanted: dfs_proto::service::Wanted::summary_and(&[]) }
         [Minion, Admin] LastCopies { minions: vec![minion], leave: false }
         [Admin] ClearMounts { machine: "none".to_owned() }
         [Client, Admin] Snapshots {}
-        [Client, Admin] History { subject: subject(), after: None }
-        [Client, Admin] Undo { request: UndoRequest { token: 1, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None } }
+        [Client, Minion, Master, Admin] RetiredHistory {}
+        [Client, Minion, Master, Admin] RetiredUndo {}
         [Admin] TakeSnapshot {}
         [Admin] SetRetention { retention: Retention::default() }
-        [Admin] Forget { subject: subject() }
+        [Client, Minion, Master, Admin] RetiredForget {}
         [Client, Admin] HistoryAs { asker: Asker::privileged(), subject: subject(), after: None }
         [Client, Admin] UndoAs { asker: Asker::privileged(), request: UndoRequest { token: 2, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None }, is_dry: true }
         [Admin] NameSnapshot { name: Name::conflicts(), is_repeat: true }
@@ -216,9 +216,9 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Client, Admin] Remover { token: 9 }
         [Client, Admin] Diff { asker: Asker::privileged(), request: Default::default() }
         [Client, Admin] PollErase { asker: Asker::privileged(), subject: subject(), below: vec![], token: 1 }
-        [Client, Admin] Erase { asker: Asker::privileged(), subject: subject(), below: vec![] }
+        [Client, Minion, Master, Admin] RetiredErase {}
         [Client, Admin] CloneTree { asker: Asker::privileged(), request: UndoRequest { token: 3, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None }, to: InodeId::ROOT }
-        [Client, Admin] ForgetAs { asker: Asker::privileged(), subject: subject(), below: vec![] }
+        [Client, Minion, Master, Admin] RetiredForgetAs {}
     }
 }
 
