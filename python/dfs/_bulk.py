@@ -7,6 +7,7 @@ import errno
 import glob
 import operator
 import os
+import re
 import shutil
 import stat
 import sys
@@ -66,6 +67,10 @@ class BulkCalls(AbstractFileSystem):  # type: ignore[misc]
         maxdepth: int | None = None,
         **options: Any,
     ) -> None:
+        if not (isinstance(lpath, list) and isinstance(rpath, list)):
+            for one in map(os.fspath, lpath if isinstance(lpath, list) else [lpath]):
+                if glob.has_magic(one) and os.path.lexists(one):
+                    raise ValueError(f"{one!r} is both a name and a pattern; write {glob.escape(one)!r} for the name")
         if not self._is_batched(options):
             super().put(lpath, rpath, recursive, callback, maxdepth, **options)
             return
@@ -74,7 +79,7 @@ class BulkCalls(AbstractFileSystem):  # type: ignore[misc]
         with _Uploads(self._cluster, options, True, callback) as uploads:
             for source, target in pairs:
                 found = os.stat(source)
-                if stat.S_ISDIR(found.st_mode) and not uploads.is_exclusive:
+                if stat.S_ISDIR(found.st_mode):
                     uploads.add(self._strip_protocol(target), None, source)
                 elif stat.S_ISREG(found.st_mode) and found.st_size <= _SMALL:
                     with open(source, "rb", buffering=0) as file:
@@ -157,15 +162,16 @@ class BulkCalls(AbstractFileSystem):  # type: ignore[misc]
                 raise result
         return results
 
-    def cp_file(self, path1: Path, path2: Path, **_: Any) -> None:
+    def cp_file(self, path1: Path, path2: Path, **options: Any) -> None:
         """Copies a file. The copy shares its stored bytes, except in a transaction."""
         if self.info(path1)["type"] == "directory":
             self.makedirs(path2, exist_ok=True)
         elif self._intrans:
-            with self.open(path1) as source, self.open(path2, "wb") as target:
+            mode = "xb" if options.get("mode") == "create" else "wb"
+            with self.open(path1) as source, self.open(path2, mode) as target:
                 shutil.copyfileobj(source, target, 1 << 20)
         else:
-            with _Uploads(self._cluster, {}, self.auto_mkdir) as uploads:
+            with _Uploads(self._cluster, options, self.auto_mkdir) as uploads:
                 uploads.add(self._strip_protocol(path2), self._strip_protocol(path1))
 
     def copy(
@@ -185,12 +191,14 @@ class BulkCalls(AbstractFileSystem):  # type: ignore[misc]
         if len(pairs) > 1 and not self._intrans and set(sources).isdisjoint(targets):
             # The loop below then finds the file that has vanished meanwhile, and continues after it.
             with contextlib.suppress(*absent):
-                self._copy_all(sources, targets, absent)
+                self._copy_all(sources, targets, absent, options)
                 return
-        super().copy(sources, targets, on_error=on_error)
+        super().copy(sources, targets, on_error=on_error, **options)
 
-    def _copy_all(self, sources: list[str], targets: list[str], absent: tuple[type[OSError], ...]) -> None:
-        with _Uploads(self._cluster, {}, self.auto_mkdir) as uploads:
+    def _copy_all(
+        self, sources: list[str], targets: list[str], absent: tuple[type[OSError], ...], options: dict[str, Any]
+    ) -> None:
+        with _Uploads(self._cluster, options, self.auto_mkdir) as uploads:
             for source, target, data in zip(sources, targets, self._small_files(sources, _UNCLONED), strict=True):
                 if isinstance(data, OSError):
                     raise data
@@ -207,8 +215,7 @@ class BulkCalls(AbstractFileSystem):  # type: ignore[misc]
             name = self._strip_protocol(one)
             if name == "/":
                 raise OSError(errno.EINVAL, "the root cannot be removed", name)
-            is_pattern = glob.has_magic(name) and not self.lexists(name)
-            names += is_pattern and self.glob(name, maxdepth=maxdepth, follow_links=False) or [name]
+            names += self._matches(one, maxdepth, follow_links=False) or [name]
         depth = None if not recursive else sys.maxsize if maxdepth is None else maxdepth
         # Entries go before their directories.
         _native.remove(self._cluster, sorted(dict.fromkeys(names), key=lambda name: -name.count("/")), depth)
@@ -229,8 +236,12 @@ class _Plan:
 
     get_file = cp_file = put_file
 
-    def of(self, call: Callable[..., None], *arguments: Any, **options: Any) -> list[Pair]:
-        call(self, *arguments, **options)
+    def of(self, call: Callable[..., None], source: Any, *arguments: Any, **options: Any) -> list[Pair]:
+        if call is not AbstractFileSystem.put and isinstance(source, str) and glob.has_magic(source) and self.lexists(source):
+            # fsspec plans other targets for anything that looks like a pattern.
+            name, source = source, re.sub(r"[*?[]", "_", source)
+            self.__dict__["expand_path"] = lambda _, **limits: self._fs.expand_path(name, **limits)
+        call(self, source, *arguments, **options)
         return self._pairs
 
 
@@ -244,7 +255,7 @@ class _Uploads:
         makes_parents: bool,
         callback: Callback = DEFAULT_CALLBACK,
     ) -> None:
-        self.is_exclusive = options.get("mode") == "create"
+        self._is_exclusive = options.get("mode") == "create"
         self._cluster = cluster
         self._makes_parents = makes_parents
         self._callback = callback
@@ -261,7 +272,7 @@ class _Uploads:
     def send(self) -> None:
         group, self._group, self._bytes = self._group, [], 0
         if group:
-            _native.write_files(self._cluster, [entry[:2] for entry in group], self.is_exclusive, self._makes_parents)
+            _native.write_files(self._cluster, [entry[:2] for entry in group], self._is_exclusive, self._makes_parents)
         for target, content, source in group if self._callback is not DEFAULT_CALLBACK else []:
             with _step(self._callback, source, target) as child:
                 _complete(child, len(content or ""))

@@ -1,7 +1,8 @@
 """An open file. The native part has the cache, the read-ahead and the buffer of appends.
 
 One rule decides about a draft. `close` stores it, as does dropping the file or a good end of the program. It is
-discarded if a write has failed, if its `with` block ends in an error, if the caller discards it, or if the program fails.
+discarded if a write has failed, if its `with` block ends in an error, if the caller discards it, or if the program fails
+while it holds the file. A draft that is never closed also yields to a later file that the program has stored at its path.
 Writing and closing use no global names, because a wrapper may do both after the interpreter has cleared this module.
 """
 
@@ -15,7 +16,7 @@ import operator
 import os
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -56,6 +57,8 @@ class File(io.BufferedIOBase):
         self._is_due = not threading.current_thread().daemon
         self._has_gap = self._is_doomed = self._is_dropped = False
         self._append_limit = 64 << 10
+        # Returns the outermost text or compression layer, while there is one.
+        self._wrapper: Callable[[], io.IOBase | None] = lambda: None
         # Whole lines that end at the position, and the number of bytes to fetch after them.
         self._lines = io.BytesIO()
         self._lines_bytes = self._next_lines = 0
@@ -65,7 +68,7 @@ class File(io.BufferedIOBase):
         # The handle of a closed file, until the end of its transaction.
         self._pending: Handle | None = None
         if mode != "rb" and not self._is_staged:
-            self._handle.owe(self._is_draft, self._is_due)
+            self._handle.owe(self._is_draft, mode[0] == "w", self._is_due)
 
     def __repr__(self) -> str:
         return f"<dfs.File path={self.path!r} mode={self.mode!r}>"
@@ -233,9 +236,9 @@ class File(io.BufferedIOBase):
                         self._position = handle.append(part, self._append_limit)
                     else:
                         self._position = handle.write(part, self._position)
-            except BaseException:
+            except BaseException as error:
                 self._has_gap = True
-                handle.note_gap()
+                handle.note_gap(repr(error))
                 del handle
                 raise
         return len(view)
@@ -301,7 +304,7 @@ class File(io.BufferedIOBase):
 
     def commit(self) -> None:
         """Ends the file's part in a transaction of fsspec."""
-        self.close()
+        (self._wrapper() or self).close()
         handle, self._pending = self._pending, None
         try:
             if handle is not None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import glob
 import os
 import pathlib
 import posixpath
+import stat
 import urllib.parse
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
@@ -25,7 +25,7 @@ from ._local import whole_file
 from ._mapper import Mapper
 from ._native import ATTEMPTS_MAX, Connection
 from ._past import AtOneSnapshot
-from ._sessions import Options, connection
+from ._sessions import Options, connection, hold
 from ._wrappers import Compressed, Text
 
 Path = str | os.PathLike[str]
@@ -68,6 +68,9 @@ class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
         super().__init__()
         self._options = Options(master, None if identity is None else os.path.expanduser(identity), timeout, at)
         self.at = at
+        self._hold = at and hold(self._options)
+        # The names and times that select this snapshot.
+        self._spellings = {at}
         self.auto_mkdir = auto_mkdir
         # The class needs no master to strip a URL, but an instance must not take that of another cluster.
         self.__dict__["_strip_protocol"] = self._own_path
@@ -100,9 +103,11 @@ class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
             if master not in (None, self._options.master):
                 why = f"{path!r} belongs to another cluster, with the master {master!r}"
                 raise ValueError(f"{why}; a URL without a master needs three slashes, as in dfs:///a")
-            # fsspec also passes the URL from which it has created this instance, with its name or time.
-            if at not in (None, self.at) and (self.at is None or "/" in at):
-                raise ValueError(f"{path!r} names the snapshot {at!r}, which this file system does not show")
+            if at is not None and at not in self._spellings:
+                present = connection(self._options._replace(at=None))
+                if self.at is None or "/" in at or present.find_snapshot(at) != self.at:
+                    raise ValueError(f"{path!r} names the snapshot {at!r}, which this file system does not show")
+                self._spellings.add(at)
         return str(name)
 
     @staticmethod
@@ -133,6 +138,9 @@ class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
             return super().open(name, mode, compression=compression, **options)
         text = {key: options.pop(key) for key in ("encoding", "errors", "newline") if key in options}
         file = binary = super().open(name, mode if "b" in mode else mode.replace("t", "") + "b", **options)
+        if get_compression(name, "infer"):
+            # A library such as pandas brings its own compressor.
+            file._join_appends()
         try:
             if compression:
                 binary = Compressed(compr[compression](file, mode=mode[0]), file)
@@ -198,7 +206,7 @@ class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
     def rm_file(self, path: Path) -> None:
         self._cluster.remove_file(self._strip_protocol(path))
 
-    def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> None:
+    def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any) -> None:
         """Gives files the paths that `copy` would give them. It renames wherever it can, and moves a link itself."""
         if isinstance(path1, list) and isinstance(path2, list):
             pairs = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
@@ -211,16 +219,25 @@ class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
             if self.auto_mkdir:
                 self._cluster.create_dir_all(posixpath.dirname(to))
             try:
-                self._cluster.move_to(source, to)
+                (self._move_to_new if options.get("mode") == "create" else self._cluster.move_to)(source, to)
             except OSError as error:
                 raise OSError(error.errno, error.strerror, source, None, to) from None
+
+    def _move_to_new(self, source: str, to: str) -> None:
+        if self._kind(source, False) == "directory":
+            self._cluster.create_dir(to)
+            self._cluster.chmod(to, stat.S_IMODE(self.info(source)["mode"]))
+            self._cluster.move_to(source, to)
+        else:
+            self._cluster.hard_link(source, to)
+            self._cluster.remove_file(source)
 
     def _plan_move(self, path1: Any, path2: str, recursive: bool, maxdepth: int | None) -> list[tuple[str, str]]:
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
         if isinstance(source, list):
             return [(one, posixpath.join(target, posixpath.basename(one))) for one in source]
-        if glob.has_magic(source) and not self.lexists(source):
-            names = self.glob(source, maxdepth=maxdepth, follow_links=False) or [source]
+        if (matches := self._matches(path1, maxdepth, follow_links=False)) is not None:
+            names = matches or [source]
             # As in `copy`, the only match of a pattern keeps its name, unless it is a directory with entries.
             is_tree = recursive and self._kind(names[0], False) == "directory" and self.ls(names[0], detail=False)
             is_into = len(names) == 1 and not is_tree
@@ -253,7 +270,7 @@ class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
         self, lpath: Path, rpath: Path, callback: Callback = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any
     ) -> None:
         if os.path.isdir(lpath):
-            self.makedirs(rpath, exist_ok=mode != "create")
+            self.makedirs(rpath, exist_ok=True)
             return
         with open(lpath, "rb", buffering=0) as source:
             callback.set_size(os.fstat(source.fileno()).st_size)

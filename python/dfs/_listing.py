@@ -5,6 +5,8 @@ from __future__ import annotations
 import datetime
 import errno
 import fnmatch
+import glob
+import os
 import posixpath
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
@@ -13,8 +15,6 @@ from fsspec import AbstractFileSystem
 from fsspec.utils import stringify_path
 
 if TYPE_CHECKING:
-    import os
-
     from ._native import Connection, Stat
 
     Path = str | os.PathLike[str]
@@ -104,6 +104,29 @@ class ListingCalls(AbstractFileSystem):  # type: ignore[misc]
             return True
 
         return super().glob(stringify_path(path), maxdepth, _enters=may_match, **options)
+
+    def _matches(self, path: Path, maxdepth: int | None, **options: Any) -> list[str] | None:
+        """The matches of a pattern, or `None` for a name. A name that exists goes before a pattern."""
+        name = self._strip_protocol(path)
+        if not glob.has_magic(name) or self.lexists(name):
+            return None
+        return list(self.glob(path, maxdepth, **options))
+
+    def expand_path(self, path: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any) -> list[str]:
+        if maxdepth is not None and maxdepth < 1:
+            raise ValueError("maxdepth must be at least 1")
+        found: set[str] = set()
+        for one in [path] if isinstance(path, str | os.PathLike) else path:
+            names, depth = self._matches(one, maxdepth, **options), maxdepth and maxdepth - 1
+            if names is None:
+                name, depth = self._strip_protocol(one), maxdepth
+                names = [name] if not recursive or self.exists(name) else []
+            found.update(names)
+            for name in names if recursive and depth != 0 else []:
+                found.update(self.find(name, depth, withdirs=True, **options))
+        if not found:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+        return sorted(found)
 
     def walk(
         self,

@@ -18,7 +18,9 @@ class AtOneSnapshot(type(AbstractFileSystem)):  # type: ignore[misc]
         at = options.get("at")
         if isinstance(at, datetime.date):
             at = at.isoformat()
-        if at is not None and "/" not in at:
-            present = super().__call__(*arguments, **options | {"at": None})
-            options["at"] = present._cluster.find_snapshot(at)
-        return super().__call__(*arguments, **options)
+        if at is None or "/" in at:
+            return super().__call__(*arguments, **options)
+        present = super().__call__(*arguments, **options | {"at": None})
+        past = super().__call__(*arguments, **options | {"at": present._cluster.find_snapshot(at)})
+        past._spellings.add(at)
+        return past

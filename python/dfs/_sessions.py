@@ -1,12 +1,14 @@
 """The connections of this process. A forked child opens its own, and each ends with its process."""
 
+import atexit
 import contextlib
+import functools
 import multiprocessing.util
 import os
-import sys
 import threading
 import weakref
-from typing import NamedTuple, Protocol
+from collections.abc import Callable
+from typing import NamedTuple, NoReturn, Protocol
 
 from ._native import Connection, owes_files, settle_files
 
@@ -45,6 +47,26 @@ def connection(options: Options) -> Connection:
         return known
 
 
+class Hold:
+    """While it lives, the connections of a snapshot stay. They keep that snapshot from expiring."""
+
+
+_holds: weakref.WeakValueDictionary[Options, Hold] = weakref.WeakValueDictionary()
+
+
+def hold(options: Options) -> Hold:
+    held = _holds.setdefault(options, new := Hold())
+    if held is new:
+        weakref.finalize(new, _disconnect, options).atexit = False
+    return held
+
+
+def _disconnect(options: Options) -> None:
+    for key in list(_connections):
+        if key[0] == options:
+            _connections.pop(key, None)
+
+
 def _connect(options: Options) -> Connection:
     try:
         return Connection(*options)
@@ -57,31 +79,30 @@ def _connect(options: Options) -> Connection:
 
 def _end(key: _Key) -> None:
     """Ends a session that no thread and no open file still needs. Any other ends with the interpreter, or expires."""
-    for wrapper in list(wrappers):
-        # The file has noted a failure, and the exit reports it.
-        with contextlib.suppress(OSError, ValueError):
-            wrapper.prepare_exit()
-    if multiprocessing.parent_process() and multiprocessing.get_start_method() != "spawn":
-        _end_forked_child(has_failed=sys.exception() is not None)
+    if multiprocessing.parent_process():
+        # A forked child skips the C library's exit, and only this call learns its status.
+        os._exit = functools.partial(_exit_child, os._exit)
+    # A child waits for its threads only after this call.
+    if any(not one.daemon and one is not threading.current_thread() for one in threading.enumerate()):
+        atexit.register(_prepare_wrappers)
+    else:
+        _prepare_wrappers()
     is_idle = threading.active_count() == 1 and not owes_files()
     if is_idle and (ending := _connections.pop(key, None)):
         with contextlib.suppress(OSError):
             ending.shutdown()
 
 
-def _end_forked_child(has_failed: bool) -> None:
-    """Such a child waits for its threads, and then ends without the C library's exit."""
-    others = [one for one in threading.enumerate() if not one.daemon and one is not threading.current_thread()]
+def _prepare_wrappers() -> None:
+    for wrapper in list(wrappers):
+        # The file has noted a failure, and the exit reports it.
+        with contextlib.suppress(OSError, ValueError):
+            wrapper.prepare_exit()
 
-    def settle() -> None:
-        for thread in others:
-            thread.join()
-        for stream in sys.stdout, sys.stderr:
-            with contextlib.suppress(AttributeError, ValueError, OSError):
-                stream.flush()
-        settle_files(has_failed)
 
-    if others:
-        threading.Thread(target=settle).start()
-    else:
-        settle()
+def _exit_child(leave: Callable[[int], NoReturn], status: int) -> NoReturn:
+    try:
+        _prepare_wrappers()
+        settle_files(status != 0)
+    finally:
+        leave(status)

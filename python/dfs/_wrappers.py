@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import io
+import weakref
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -19,15 +20,25 @@ if TYPE_CHECKING:
 class _Wrapper(io.IOBase):
     _file: File
 
+    def prepare_exit(self) -> None:
+        raise NotImplementedError
+
+    def _register(self) -> None:
+        self._file._wrapper = weakref.ref(self)
+        wrappers.add(self)
+
+    def _note_end(self, error: BaseException | None) -> None:
+        self._file._note_end(error)
+
     def discard(self) -> None:
         """Closes a draft without giving it its name. Any other file is closed as usual."""
-        self._file._note_end(Exception())
+        self._note_end(Exception())
         self.close()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._file._note_end(error)
+        self._note_end(error)
         self.close()
 
 
@@ -39,7 +50,7 @@ class Text(_Wrapper, io.TextIOWrapper):
         # The garbage collector may finalize a compressor before this wrapper.
         options["write_through"] = binary is not self._file
         io.TextIOWrapper.__init__(self, binary, **options)  # type: ignore[type-var]
-        wrappers.add(self)
+        self._register()
 
     def prepare_exit(self) -> None:
         if not self.closed and not self.write_through and self._file._is_due:
@@ -53,7 +64,7 @@ class Compressed(_Wrapper, io.BufferedIOBase):
         self._compressor = compressor
         self._file = file
         file._join_appends()
-        wrappers.add(self)
+        self._register()
 
     @property
     def closed(self) -> bool:
@@ -88,15 +99,24 @@ class Compressed(_Wrapper, io.BufferedIOBase):
         self.close()
 
 
-_exit_of_fsspec = OpenFile.__exit__
+_enter_of_fsspec, _exit_of_fsspec = OpenFile.__enter__, OpenFile.__exit__
+
+
+@functools.wraps(_enter_of_fsspec)
+def _enter(self: OpenFile) -> Any:
+    if self.fs.protocol != "dfs" or "r" in self.mode:
+        return _enter_of_fsspec(self)
+    text = {} if "b" in self.mode else {"encoding": self.encoding, "errors": self.errors, "newline": self.newline}
+    self.fobjects = [self.fs.open(self.path, self.mode, compression=self.compression, **text)]
+    return self.fobjects[0]
 
 
 @functools.wraps(_exit_of_fsspec)
-def _exit(self: OpenFile, *outcome: Any, _plain: Any = _exit_of_fsspec, _kind: type[File] = File) -> Any:
-    if outcome[1:] and self.fobjects and isinstance(self.fobjects[0], _kind):
+def _exit(self: OpenFile, *outcome: Any, _plain: Any = _exit_of_fsspec, _kinds: Any = (File, _Wrapper)) -> Any:
+    if outcome[1:] and self.fobjects and isinstance(self.fobjects[0], _kinds):
         self.fobjects[0]._note_end(outcome[1])
     return _plain(self, *outcome)
 
 
-# `with fsspec.open(...)` closes its file without a sign of an error, and has no hook. Other files are not affected.
-OpenFile.__exit__ = _exit
+# `fsspec.open` adds wrappers of its own, closes them without a sign of an error, and has no hook. Other files are not affected.
+OpenFile.__enter__, OpenFile.__exit__ = _enter, _exit

@@ -4,6 +4,7 @@ use crate::{
     calls::{Effect, exception, run},
     connection::Connection,
     fork::Local,
+    owed,
 };
 use dfs_client::{Bulk, BulkError, Content, File, FileSystem, Mode};
 use pyo3::{prelude::*, types::PyBytes};
@@ -73,9 +74,12 @@ pub fn write_files(
     } else {
         Mode::Replace
     };
-    in_bulk(py, (connection, Effect::Change), move |bulk| {
-        bulk.write(&entries, mode, makes_parents)
-    })
+    let entries = in_bulk(py, (connection, Effect::Change), move |bulk| {
+        bulk.write(&entries, mode, makes_parents).map(|()| entries)
+    })?;
+    let is_stored = |path: &Path| entries.iter().any(|(stored, _)| stored == path);
+    owed::supersede(connection.id(), u64::MAX, is_stored);
+    Ok(())
 }
 
 /// See [`Bulk::remove`].

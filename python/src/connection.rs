@@ -53,6 +53,11 @@ fn stat_of(found: &Metadata) -> Stat {
 pub struct Connection(Local<FileSystem>);
 
 impl Connection {
+    /// A number that no other living connection has.
+    pub fn id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
     pub fn dfs(&self) -> Result<&Arc<FileSystem>> {
         self.0.get()
     }
@@ -127,14 +132,14 @@ impl Connection {
         let file = self.at(py, path.clone(), effect, move |dfs, path| {
             dfs.open_with(path, mode)
         })?;
-        Ok(Handle::new(file, path))
+        Ok(Handle::new(file, self.id(), path))
     }
 
     fn reopen(&self, py: Python<'_>, path: PathBuf, ino: u64) -> PyResult<Handle> {
         let file = self.at(py, path.clone(), Effect::None, move |dfs, path| {
             dfs.reopen(path, ino)
         })?;
-        Ok(Handle::new(file, path))
+        Ok(Handle::new(file, self.id(), path))
     }
 
     fn stat(&self, py: Python<'_>, path: PathBuf, follow: bool) -> PyResult<Stat> {

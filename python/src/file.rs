@@ -25,6 +25,7 @@ static HANDLES: AtomicU64 = AtomicU64::new(0);
 pub struct Handle {
     writer: Local<Writer>,
     number: u64,
+    connection: usize,
     path: PathBuf,
     /// The number of the inode.
     #[pyo3(get)]
@@ -32,17 +33,24 @@ pub struct Handle {
 }
 
 impl Handle {
-    pub fn new(file: File, path: PathBuf) -> Handle {
+    pub fn new(file: File, connection: usize, path: PathBuf) -> Handle {
         Handle {
             ino: file.ino(),
             writer: Local::new(Writer::new(file)),
             number: HANDLES.fetch_add(1, Ordering::Relaxed),
+            connection,
             path,
         }
     }
 
     fn take_owed(&self) -> Option<Owed> {
         owed::all().remove(&self.number)
+    }
+
+    fn note_stored(&self, is_draft: bool) {
+        owed::supersede(self.connection, self.number, |path| {
+            is_draft && path == self.path
+        });
     }
 
     /// Returns whether the exit status will decide about the file, because the interpreter is ending.
@@ -185,22 +193,25 @@ impl Handle {
     }
 
     /// Prevents that a draft with a missing part gets its name.
-    fn note_gap(&self) {
+    fn note_gap(&self, why: String) {
         if let Ok(writer) = self.writer.get() {
-            writer.note_gap();
+            writer.note_gap(why);
         }
     }
 
     /// Has the file stored when this handle is freed. If it `is_due`, a good end of the program does so too.
-    fn owe(&self, is_draft: bool, is_due: bool) {
+    fn owe(&self, is_draft: bool, replaces: bool, is_due: bool) {
         let (writer, path) = (self.writer.clone(), self.path.clone());
         owed::all().insert(
             self.number,
             Owed {
                 writer,
+                connection: self.connection,
                 path,
                 is_draft,
+                replaces,
                 is_due,
+                is_superseded: false,
             },
         );
     }
@@ -214,27 +225,31 @@ impl Handle {
         if self.leave_to_exit() {
             return Ok(());
         }
-        self.discard();
+        // Only the drafts of a transaction are not owed.
+        let is_draft = self.take_owed().is_none_or(|owed| owed.is_draft);
         self.flush(py)?;
         // After Ctrl-C during the longer first step, a draft gets no name.
         self.wait(py, Effect::Change, File::sync_all)?;
-        self.wait(py, Effect::Change, File::commit)
+        self.wait(py, Effect::Change, File::commit)?;
+        self.note_stored(is_draft);
+        Ok(())
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        if self.writer.is_inherited() || self.leave_to_exit() || self.take_owed().is_none() {
+        if self.writer.is_inherited() || self.leave_to_exit() {
             return;
         }
+        let Some(owed) = self.take_owed() else {
+            return;
+        };
         Python::attach(|py| {
             // An exception that unwinds the stack may have freed the handle.
-            let pending = PyErr::take(py);
-            let writer = self.writer.clone();
-            if let Err(error) = run(py, (None, Effect::Change), move || {
-                writer.get()?.store_unclosed()
-            }) {
-                owed::report_loss(&self.path, &error);
+            let (pending, is_draft) = (PyErr::take(py), owed.is_draft);
+            match run(py, (None, Effect::Change), move || owed.store()) {
+                Ok(()) => self.note_stored(is_draft),
+                Err(error) => owed::report_loss(&self.path, &error),
             }
             if let Some(pending) = pending {
                 pending.restore(py);

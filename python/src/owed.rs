@@ -22,10 +22,26 @@ use std::{
 /// An open file that has changes.
 pub struct Owed {
     pub writer: Local<Writer>,
+    pub connection: usize,
     pub path: PathBuf,
     pub is_draft: bool,
+    /// Whether the draft would take the place of any other file.
+    pub replaces: bool,
     /// False while a daemon thread has the file, because the end of the program may stop it at any byte.
     pub is_due: bool,
+    /// Whether a later file of this path is stored. Only `close` may then replace that one.
+    pub is_superseded: bool,
+}
+
+impl Owed {
+    /// Stores the file in place of the program, unless that would bring back an earlier attempt.
+    pub fn store(&self) -> Result<()> {
+        if self.is_superseded {
+            report_discard(&self.path, "has stored a newer file there");
+            return Ok(());
+        }
+        self.writer.get()?.store_unclosed()
+    }
 }
 
 /// The files by the numbers of their handles. A user holds the interpreter's lock, so no fork finds this locked.
@@ -36,6 +52,22 @@ static LOSER: AtomicU32 = AtomicU32::new(0);
 
 pub fn all() -> MutexGuard<'static, BTreeMap<u64, Owed>> {
     OWED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Marks the drafts of the handles before `number` whose paths have just got a file.
+pub fn supersede(connection: usize, number: u64, is_stored: impl Fn(&Path) -> bool) {
+    for (_, owed) in all().range_mut(..number) {
+        owed.is_superseded |=
+            owed.replaces && owed.connection == connection && is_stored(&owed.path);
+    }
+}
+
+fn report_discard(path: &Path, why: &str) {
+    let path = path.display();
+    let _ = writeln!(
+        stderr(),
+        "dfs has discarded {path}, because the program {why}"
+    );
 }
 
 /// Reports a failure that no caller can receive.
@@ -76,12 +108,8 @@ extern "C" fn at_exit(status: c_int, _: *mut c_void) {
             .filter(|owed| !owed.writer.is_inherited())
         {
             if owed.is_draft && (status != 0 || !owed.is_due) {
-                let path = owed.path.display();
-                let _ = writeln!(
-                    stderr(),
-                    "dfs has discarded {path}, because the program did not finish it"
-                );
-            } else if let Err(error) = guarded(|| owed.writer.get()?.store_unclosed()) {
+                report_discard(&owed.path, "did not finish it");
+            } else if let Err(error) = guarded(|| owed.store()) {
                 report_loss(&owed.path, &error);
             }
         }

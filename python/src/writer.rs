@@ -20,8 +20,8 @@ struct Appends {
     buffer: Vec<u8>,
     /// The last known size of the file.
     end: u64,
-    /// Whether a write has failed.
-    has_gap: bool,
+    /// The failure of the first write that has failed.
+    gap: Option<String>,
 }
 
 impl Writer {
@@ -63,18 +63,17 @@ impl Writer {
         Ok(())
     }
 
-    pub fn note_gap(&self) {
-        self.appends().has_gap = true;
+    pub fn note_gap(&self, why: String) {
+        self.appends().gap.get_or_insert(why);
         self.file.note_gap();
     }
 
     /// Stores a file that the program has not closed. A finalizer may have swallowed the failure of its last write.
     pub fn store_unclosed(&self) -> Result<()> {
-        self.flush()?;
-        self.file.commit()?;
-        match self.appends().has_gap {
-            true => Err(Error::other("an earlier write has failed")),
-            false => Ok(()),
+        let stored = self.flush().and_then(|()| self.file.commit());
+        match &self.appends().gap {
+            Some(why) => Err(Error::other(format!("a write has failed: {why}"))),
+            None => stored,
         }
     }
 }

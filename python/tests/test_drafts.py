@@ -31,6 +31,14 @@ STORED = {
     "never_freed": DAEMON + "file = fs.open(path, 'w'); file.write('new')",
     "never_freed_compressor": DAEMON + "file = fs.open(path, 'w', compression='gzip'); file.write('new')",
     "left_open_in_a_child": IN_CHILD.format(""),
+    "exit_0_in_a_child": IN_CHILD.format("sys.exit(0)"),
+    "late_thread_of_a_child": """
+def work():
+    file = fs.open(path, 'w', compression='gzip')
+    threading.Thread(target=lambda: (threading.main_thread().join(), file.write('new'), file.close())).start()
+child = multiprocessing.get_context('fork').Process(target=work); child.start(); child.join(); sys.exit(child.exitcode)""",
+    "never_freed_of_fsspec": DAEMON + "file = fsspec.open('dfs://' + path, 'w').open(); file.write('new')",
+    "open_after_its_transaction": "with fs.transaction: file = fs.open(path, 'w'); file.write('new')",
 }
 DISCARDED = {
     "uncaught": ("file = fs.open(path, 'w'); file.write('new'); 1 / 0", 1),
@@ -75,6 +83,14 @@ def test_a_failed_store_prints_its_cause_and_fails_the_program(top: str, python:
     assert (f"could not store {top}/a" in said, "exists" in said, program.returncode) == (True, True, 1), said
 
 
+@pytest.mark.parametrize("retry", ["fs.pipe(path, b'new')", "fs.pipe({path: b'new'})", "fs.open(path, 'wb').write(b'new')"])
+@pytest.mark.parametrize("end", ["del first", "pass"])
+def test_an_abandoned_attempt_yields_to_its_retry(fs: Any, top: str, python: Any, retry: str, end: str) -> None:
+    program = python(f"path = {top!r} + '/a'; first = fs.open(path, 'w'); first.write('half'); {retry}; {end}")
+    said = program.communicate()[1]
+    assert (fs.cat_file(f"{top}/a"), program.returncode, "a newer file" in said) == (b"new", 0, True), said
+
+
 def test_a_transaction_decides_about_a_dropped_draft(fs: Any, top: str) -> None:
     with fs.transaction:
         fs.open(f"{top}/a", "w").write("new")
@@ -88,8 +104,10 @@ def test_a_compressed_record_is_one_append(fs: Any, top: str, monkeypatch: Any) 
     for name, opener in ("own", fs.open), ("fsspec", fsspec.open):
         with opener(f"dfs://{top}/{name}", "at", compression="gzip") as file:
             file.write("record")
-    assert sizes == [0, 0]
-    assert [gzip.decompress(fs.cat_file(path)) for path in fs.find(top)] == [b"record"] * 2
+    with fs.open(f"{top}/foreign.gz", "ab") as binary, gzip.open(binary, "at") as file:
+        file.write("record")
+    assert sizes == [0, 0, 0]
+    assert [gzip.decompress(fs.cat_file(path)) for path in fs.find(top)] == [b"record"] * 3
 
 
 @pytest.mark.alone

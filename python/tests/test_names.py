@@ -201,3 +201,30 @@ def test_the_mapper_takes_only_an_absent_file_for_a_missing_key(fs: Any, top: st
             change()
     mapper.clear()
     assert fs.ls(top) == []
+
+
+@pytest.mark.parametrize("call", ["rm", "mv"])
+def test_a_pattern_with_a_final_slash_takes_only_directories(fs: Any, top: str, call: str) -> None:
+    fs.pipe({f"{top}/d/file": b"", f"{top}/d/folder/file": b""})
+    getattr(fs, call)(f"{top}/d/*/", *[f"{top}/to/"] * (call == "mv"), recursive=True)
+    assert fs.ls(f"{top}/d", detail=False) == [f"{top}/d/file"]
+
+
+def test_a_name_that_exists_goes_before_a_pattern(fs: Any, top: str, tmp_path: pathlib.Path) -> None:
+    fs.pipe({f"{top}/d[1]/a": b"name", f"{top}/d1/a": b"match"})
+    fs.copy(f"{top}/d[1]", f"{top}/tree", recursive=True)
+    fs.copy(f"{top}/d[1]/a", f"{top}/file")
+    fs.get(f"{top}/d[1]/a", local := f"{tmp_path}/a[1]")
+    assert [fs.cat(f"{top}/{name}") for name in ("d[1]/a", "tree/a", "file")] == [b"name"] * 3
+    assert pathlib.Path(local).read_bytes() == b"name"
+    with pytest.raises(ValueError, match="both a name and a pattern"):
+        fs.put(local, f"{top}/back")
+
+
+@pytest.mark.parametrize("call", ["copy", "cp_file", "mv"])
+def test_a_copy_or_move_that_creates_replaces_nothing(fs: Any, top: str, call: str) -> None:
+    fs.pipe({f"{top}/a": b"new", f"{top}/b": b"old"})
+    with pytest.raises(FileExistsError):
+        getattr(fs, call)(f"{top}/a", f"{top}/b", mode="create")
+    getattr(fs, call)(f"{top}/a", f"{top}/c", mode="create")
+    assert (fs.cat(f"{top}/b"), fs.cat(f"{top}/c"), fs.exists(f"{top}/a")) == (b"old", b"new", call != "mv")

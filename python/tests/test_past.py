@@ -2,6 +2,7 @@
 
 import datetime
 import errno
+import gc
 import os
 import pickle
 import random
@@ -132,3 +133,24 @@ def test_a_limited_identity_sees_the_past_of_its_directory(fs, top, snapshot, sh
     snapshot()
     fs.pipe(f"{top}/d/b", b"new")
     assert dfs.FileSystem(identity=f"{os.environ['DFS_ROOT']}/past", at=top[1:]).cat("/*/*") == {"/d/a": b"old"}
+
+
+def test_the_url_of_another_snapshot_is_refused(fs, top, snapshot, shell):
+    fs.pipe(f"{top}/a", b"first")
+    old = snapshot()
+    fs.pipe(f"{top}/a", b"second")
+    shell(f"dfs snapshot create {top[1:]}-2")
+    assert old.cat(f"dfs://{top[1:]}@{top}/a") == b"first"
+    with pytest.raises(ValueError, match="snapshot"):
+        old.cat(f"dfs://{top[1:]}-2@{top}/a")
+
+
+def test_a_dropped_instance_ends_its_connection(top, snapshot):
+    at = snapshot().at
+    old = dfs.FileSystem(at=at, timeout=77, skip_instance_cache=True)
+    assert old.ls(top) == []
+    options = old._options
+    assert any(key[0] == options for key in dfs._sessions._connections)
+    del old
+    gc.collect()
+    assert not any(key[0] == options for key in dfs._sessions._connections)
