@@ -31,7 +31,7 @@ use nix::{
 };
 use std::{path::Path, time::Duration};
 use tarpc::client::RpcError;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// Timeout for one page of a listing, once the master has responded.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,6 +67,13 @@ pub(crate) fn if_offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Fai
         ) => Ok(None),
         answer => answer.map(Some),
     }
+}
+
+fn silent(point: &Path) -> Failure {
+    let point = crate::text::shell_word(point);
+    Failure::SilentMount(format!(
+        "the mount at {point} did not answer in time; see `dfs mounts`"
+    ))
 }
 
 /// A connection to a master.
@@ -187,7 +194,8 @@ impl Admin {
         // A dial without a key would be logged as refused at the master.
         if let (Some(point), [address, ..]) = (&masters.mount, &masters.addresses[..])
             && lacks_key(address)
-            && let Some(client) = relay(point).await
+            && let Some(client) =
+                (timeout_at(first, relay(point)).await).map_err(|_| silent(point))?
         {
             let why = "this request needs an identity: run it with sudo on a master's machine, or name one with --identity. `df .` shows your quota without one";
             let (address, relayed) = (address.clone(), Some(why.to_owned()));

@@ -14,11 +14,8 @@ use tarpc::client::RpcError;
 use tokio::{
     io::AsyncReadExt,
     net::UnixStream,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout_at},
 };
-
-/// Time for a mount to say whether it needs a proof.
-const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause before a mount without a master is asked again.
 const RETRY: Duration = Duration::from_millis(100);
@@ -37,8 +34,10 @@ pub(crate) enum Root {
 pub(crate) async fn root(point: &Path, patience: Duration) -> Root {
     let until = Instant::now() + patience;
     while Instant::now() < until {
-        let Some(mount) = relay(point).await else {
-            return Root::NotRelayed;
+        let mount = match timeout_at(until, relay(point)).await {
+            Ok(Some(mount)) => mount,
+            Ok(None) => return Root::NotRelayed,
+            Err(_) => break,
         };
         let left = until.duration_since(Instant::now());
         match mount.find(within(left), "/".into()).await {
@@ -55,7 +54,7 @@ pub(crate) async fn root(point: &Path, patience: Duration) -> Root {
     Root::Unanswered
 }
 
-/// Connects to the relay of the mount on `point`. A mount of an open TCP port has none.
+/// Connects to the relay of the mount on `point`. A mount of an open TCP port has none, and a frozen one never answers.
 pub(crate) async fn relay(point: &Path) -> Option<AdminClient> {
     let mount = dfs_host::procfs::mounts::at(point).ok()??;
     for name in sockets(&relay_names(&mount.device, PROTOCOL_VERSION.into())) {
@@ -75,7 +74,7 @@ pub(crate) async fn relay(point: &Path) -> Option<AdminClient> {
 /// Sends a descriptor of the mount's root, but only on request: in the socket of a frozen mount,
 /// the descriptor would keep that mount busy.
 async fn prove(stream: &mut UnixStream, point: &Path) -> std::io::Result<()> {
-    if timeout(CHALLENGE_TIMEOUT, stream.read_u8()).await?? == 0 {
+    if stream.read_u8().await? == 0 {
         return Ok(());
     }
     let mut options = File::options();

@@ -41,7 +41,7 @@ fn direct(admin: Admin) -> Result<Admin, Failure> {
 
 /// Refuses a frozen or dead mount, because its root may be any subtree.
 async fn require_answer(point: &Path) -> Result<(), Failure> {
-    if let Some(mount) = mounts::relay::relay(point).await
+    if let Ok(Some(mount)) = tokio::time::timeout(DIAL_TIMEOUT, mounts::relay::relay(point)).await
         && let Ok(Ok(_)) = mount.find(within(DIAL_TIMEOUT), "/".into()).await
     {
         return Ok(());

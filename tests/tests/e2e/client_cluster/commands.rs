@@ -64,10 +64,16 @@ async fn a_failed_call_makes_no_replica_a_stray() {
     file.fsync().await.unwrap();
     let tap: Tap<AdminRequest, AdminResponse> =
         Tap::start(&cluster.address, ServiceKind::Admin).await;
-    tap.on_reply(|reply| {
+    let mut has_strays = false;
+    tap.on_reply(move |reply| {
         match reply {
-            AdminResponse::BlocksOf(Ok(records)) => records.clear(),
-            AdminResponse::Fleet(result) => *result = Err(FsError::NoSpace("spoiled".to_owned())),
+            AdminResponse::BlocksOf(Ok(records)) => {
+                records.clear();
+                has_strays = true;
+            }
+            AdminResponse::Facts(result) if has_strays => {
+                *result = Err(FsError::NoSpace("spoiled".to_owned()))
+            }
             _ => {}
         }
         true
@@ -141,7 +147,7 @@ mod waiting {
                 sets += 1;
                 sets > 1
             }
-            AdminResponse::Status(_) => sets != 1,
+            AdminResponse::Facts(_) => sets != 1,
             _ => true,
         });
         assert!(

@@ -312,6 +312,7 @@ os.mkfifo("end"); open("end")'"#,
         one_master(&[&a, &b, &c]);
         a.until(HEALTHY);
         b.fails("dfs top -n 1", "master's machine");
+        b.fails("dfs quota set / --inodes 9", "master's machine");
         let said = a.ok(HEALTHY);
         assert!(
             said.contains("NOTE   The master refused") && said.contains("no current export"),
