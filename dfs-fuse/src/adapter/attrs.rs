@@ -61,6 +61,7 @@ impl Adapter {
         }
         let ownership = |attr: &Attr| (attr.uid, attr.gid, attr.mode);
         let before = self.dfs.last_known(asked.inode).as_ref().map(ownership);
+        let has_changed = move |attr: &Attr| before.is_some_and(|before| before != ownership(attr));
         let (root, follower) = (self.root.clone(), self.follower.clone());
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let work = async move {
@@ -71,7 +72,9 @@ impl Adapter {
             if follower.is_due(asked.inode, &step) {
                 Box::pin(follower.prepare(asked.inode, step)).await;
             }
-            if for_size && Box::pin(dfs.catch_up()).await {
+            // A path restarts only once, so no delayed invalidation may overtake its second check.
+            let may_restart = has_changed(&attr) && caller::is_walking();
+            if (for_size || may_restart) && Box::pin(dfs.catch_up()).await {
                 attr = Box::pin(root.getattr(asked.inode)).await?;
             }
             let is_padded = !is_visit && invalidator.exposes_padding(asked.inode, attr.size);
@@ -89,7 +92,7 @@ impl Adapter {
         self.answers
             .later(asked, reply, work, move |reply, (attr, looking)| {
                 // The kernel would discard the reply, and check the former owner. ESTALE restarts the path.
-                let restarts = before.is_some_and(|before| before != ownership(&attr))
+                let restarts = has_changed(&attr)
                     && (looking.is_overtaken() || root.has_recalled(asked.inode, since))
                     && caller::is_walking();
                 match restarts {
