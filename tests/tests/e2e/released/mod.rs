@@ -86,12 +86,15 @@ fn keys(value: &Value, at: &str) -> BTreeSet<String> {
 
 #[test]
 fn released_json_keys_remain() {
-    let saved = Saved::open(PREVIOUS.as_ref());
+    // Only a lone master has standby copies.
+    let lone = Saved::open(&Path::new(PREVIOUS).with_file_name("4455e92"));
     wait::until(Duration::from_secs(30), "a standby log copy", || {
-        saved.json("status")["keepsakes"][0].is_object()
+        lone.json("status")["keepsakes"][0].is_object()
     });
+    let group = Saved::open(PREVIOUS.as_ref());
     for command in ["status", "mounts"] {
-        let found = keys(&saved.json(command), "");
+        let mut found = keys(&lone.json(command), "");
+        found.extend(keys(&group.json(command), ""));
         for key in record(PREVIOUS.as_ref(), &format!("{command}-keys")).lines() {
             assert!(found.contains(key), "dfs {command} --json lacks {key}");
         }
