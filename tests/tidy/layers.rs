@@ -144,7 +144,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "board", "clusters", "fdstore", "journal", "loan", "monitor", "report", "times",
                 ],
             ),
-            (2, &["lib", "volume"]),
+            (2, &["admin_calls", "lib", "volume"]),
         ],
     ),
     (

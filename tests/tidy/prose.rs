@@ -44,6 +44,7 @@ const RELEASED: &[(&str, &[&str])] = &[
     (
         "Heal",
         &[
+            "dfs-host/src/admin_calls.rs",
             "dfs-master/src/service/",
             "dfs-master/src/access/",
             "tests/tests/e2e/trust/",
