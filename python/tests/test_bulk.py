@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import functools
 import os
 import random
 import re
@@ -48,22 +49,26 @@ def calls(shell):
 @pytest.mark.alone
 def test_many_files_share_their_calls_to_the_master(fs, top, calls, tmp_path, capfd):
     """A single call costs a file up to five. A batch leaves after 10 ms, so a slow machine sends more of them."""
-    files, other = files_in(f"{top}/a", 600), dfs.FileSystem(timeout=70)
-    for name, work in {
-        "pipe": lambda: fs.pipe(files),
-        "pipe over old files": lambda: other.pipe(files),
-        "cat": lambda: fs.cat(f"{top}/a/*"),
-        "get": lambda: dfs.FileSystem(timeout=71).get(f"{top}/a", f"{tmp_path}/a", recursive=True),
-        "put": lambda: fs.put(f"{tmp_path}/a", f"{top}/b", recursive=True),
-        "copy": lambda: other.copy(f"{top}/b", f"{top}/c", recursive=True),
-        "rm": lambda: dfs.FileSystem(timeout=74).rm(f"{top}/c", recursive=True),
-        "rm of a list": lambda: other.rm(list(files)),
-    }.items():
-        assert 0 < calls(work) < len(files) // 2, name
+    files = files_in(f"{top}/a", 600)
+    works = {
+        "pipe": lambda one: one.pipe(files),
+        "pipe over old files": lambda one: one.pipe(files),
+        "cat": lambda one: one.cat(f"{top}/a/*"),
+        "get": lambda one: one.get(f"{top}/a", f"{tmp_path}/a", recursive=True),
+        "put": lambda one: one.put(f"{tmp_path}/a", f"{top}/b", recursive=True),
+        "copy": lambda one: one.copy(f"{top}/b", f"{top}/c", recursive=True),
+        "rm": lambda one: one.rm(f"{top}/c", recursive=True),
+        "rm of a list": lambda one: one.rm(list(files)),
+    }
+    for number, (name, work) in enumerate(works.items()):
+        one = dfs.FileSystem(timeout=70 + number)
+        assert 0 < (count := calls(functools.partial(work, one))) < len(files) // 2, name
+        # For a second after its last change, a living session keeps others from batching in its directories.
+        one._cluster.shutdown()
         # The harness takes a silent program for a hung one.
         with capfd.disabled():
-            print(name, flush=True)
-    assert list(other.cat(f"{top}/*/*").values()) == list(files.values())
+            print(name, count, flush=True)
+    assert list(fs.cat(f"{top}/*/*").values()) == list(files.values())
 
 
 def test_files_of_all_sizes_arrive_everywhere(fs, top, shell, tmp_path):
