@@ -62,7 +62,8 @@ def test_many_files_share_their_calls_to_the_master(fs, top, calls, tmp_path, ca
     }
     for number, (name, work) in enumerate(works.items()):
         one = dfs.FileSystem(timeout=70 + number)
-        assert 0 < (count := calls(functools.partial(work, one))) < len(files) // 2, name
+        count = calls(functools.partial(work, one))
+        assert 0 < count < len(files) // 2, name
         # For a second after its last change, a living session keeps others from batching in its directories.
         one._cluster.shutdown()
         # The harness takes a silent program for a hung one.
