@@ -22,6 +22,10 @@ use dfs_proto::{
 use fuser::{Errno, FileHandle, INodeNo, ReplyAttr, Request};
 use tokio::time::Instant;
 
+fn ownership(attr: &Attr) -> (u32, u32, u16) {
+    (attr.uid, attr.gid, attr.mode)
+}
+
 impl Adapter {
     /// Answers getattr or statx, from the cache if possible. `for_size` says that a read or a seek asks.
     pub(super) fn get_attributes(&self, inode: INodeNo, for_size: bool, mut reply: impl AttrReply) {
@@ -59,7 +63,6 @@ impl Adapter {
                 None => return self.answers.metrics.hit(asked),
             }
         }
-        let ownership = |attr: &Attr| (attr.uid, attr.gid, attr.mode);
         let before = self.dfs.last_known(asked.inode).as_ref().map(ownership);
         let has_changed = move |attr: &Attr| before.is_some_and(|before| before != ownership(attr));
         let (root, follower) = (self.root.clone(), self.follower.clone());
