@@ -7,7 +7,7 @@ use std::{io, path::PathBuf, time::Duration};
 /// The last words of the reason of [`Failure::Unreachable`] when an open link has failed.
 pub(crate) const NO_REPLY: &str = "; the request got no reply";
 
-/// What a command knows about masters that do not serve it. That decides its advice.
+/// The state of masters that do not serve a command. It decides the advice.
 #[derive(Debug)]
 pub(crate) enum Outage {
     /// None has answered. The text says why their addresses were chosen.
