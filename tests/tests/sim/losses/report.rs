@@ -15,6 +15,7 @@ use dfs_proto::{
     id::InodeId,
     minion::Liveness,
     service::{LossCursor, MinionStatus, Status},
+    volume::{Force, VolumeCall},
     wire::within,
 };
 use std::{cell::Cell, collections::BTreeSet, rc::Rc, time::Duration};
@@ -85,6 +86,13 @@ async fn inspect(world: &World, loss: Loss) -> Result<usize, String> {
         ));
     }
     for one in &lost {
+        // The owner of the volume has crashed, so only a takeover permits the removal.
+        if one.path.starts_with("/volume/") {
+            let taken = dfs
+                .volume(VolumeCall::Claim(one.parent, Force::Always))
+                .await;
+            taken.map_err(|error| format!("taking the volume of {}: {error}", one.path))?;
+        }
         let removed = dfs.unlink(one.parent, &name(&one.name)).await;
         removed.map_err(|error| format!("removing {}: {error}", one.path))?;
     }
