@@ -239,6 +239,10 @@ impl Master {
         } else if is_ordered(change) {
             self.drain_for(session, change).await?;
         }
+        if let Change::MakeUnnamed { parent, .. } = change {
+            // It changes no name, but the backlog may still have to create its directory.
+            self.follow_backlog(&[*parent]).await?;
+        }
         // The next holder of a lock must see the writes under it (N8).
         let follows = changes_names(change) || matches!(change, Change::Unlock { .. });
         let passage = match follows && self.backlog.is_pending() {

@@ -161,7 +161,7 @@ impl Master {
         );
         let _row = self.waits.write(Wait::Master { what, why: None });
         let cleared = tokio::time::timeout(after, done).await;
-        cleared.map_err(|_| self.timed_out(what, after, "see the mount's log"))
+        cleared.map_err(|_| self.timed_out(what, after, "see `dfs status`"))
     }
 
     /// Whether a change that is deferred now can be expected to arrive within milliseconds.

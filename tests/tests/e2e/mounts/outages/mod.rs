@@ -201,6 +201,7 @@ for path in ["new/kept", "new/moved", "new/saved", "new/tree/below/file"]:
     put(path)
 os.rename("new/saved", "new/first")
 os.symlink("moved", "new/link")
+os.mkdir("new/empty")
 "#;
         let minions = cluster.minions.iter().map(|one| one.pid().to_string());
         let minions = Vec::from_iter(minions).join(" ");
@@ -213,19 +214,20 @@ os.symlink("moved", "new/link")
             "ln new/kept from/linked",
             "cd new; mkdir folder",
             "cd new; ln -s made pointer",
+            "python3 -c 'import os; os.open(\"new/empty\", os.O_TMPFILE | os.O_WRONLY)'",
         ];
         let mut waiting = changes.map(|change| shell::start(&format!("cd {a:?}; {change}")));
         let mounts = format!("{} mounts", binary("dfs").display());
         wait::until(PATIENCE, "the changes to wait", || {
             let (ours, said) = (format!("{} ", a.display()), shell::run(&mounts).output);
             said.lines()
-                .any(|line| line.starts_with(&ours) && line.ends_with("5 requests wait"))
+                .any(|line| line.starts_with(&ours) && line.ends_with("6 requests wait"))
         });
         shell::ok(&format!(
-            "cd {a:?}; ls -lR new; [ \"$(ls new | xargs)\" = 'first kept link moved tree' ]
+            "cd {a:?}; ls -lR new; [ \"$(ls new | xargs)\" = 'empty first kept link moved tree' ]
             [ $(stat -Lc %s new/link) = 20000 ]
             for _ in $(seq 10); do mv from/0 to/; mv to/0 from/; done
-            rm -r new/first new/tree new/link; [ \"$(ls new | xargs)\" = 'kept moved' ]"
+            rm -r new/first new/tree new/link; [ \"$(ls new | xargs)\" = 'empty kept moved' ]"
         ));
         assert!(waiting.iter_mut().all(|change| change.runs()));
         thaw_minions(&cluster);
@@ -236,7 +238,7 @@ os.symlink("moved", "new/link")
             await_content(&b.join(path));
         }
         let names = shell::ok(&format!("ls {b:?}/new | xargs"));
-        assert_eq!(names, "folder kept made pointer\n");
+        assert_eq!(names, "empty folder kept made pointer\n");
         assert!(!b.join("dfs-conflicts").exists());
         cluster.end();
     }
