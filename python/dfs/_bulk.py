@@ -18,7 +18,7 @@ from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 
 from . import _native
-from ._local import whole_file
+from ._local import pairs_below, whole_file
 
 Path = str | os.PathLike[str]
 Bounds = int | None | Sequence[int | None]
@@ -71,17 +71,19 @@ class BulkCalls(AbstractFileSystem):  # type: ignore[misc]
             for one in map(os.fspath, lpath if isinstance(lpath, list) else [lpath]):
                 if glob.has_magic(one) and os.path.lexists(one):
                     raise ValueError(f"{one!r} is both a name and a pattern; write {glob.escape(one)!r} for the name")
-        if not self._is_batched(options):
-            super().put(lpath, rpath, recursive, callback, maxdepth, **options)
-            return
         pairs = _Plan(self).of(AbstractFileSystem.put, lpath, rpath, recursive, maxdepth=maxdepth)
+        if recursive and maxdepth is None:
+            entered = {os.path.dirname(source) for source, _ in pairs}
+            links = [pair for pair in pairs if pair[0] not in entered and os.path.islink(pair[0])]
+            pairs += [below for link in links for below in pairs_below(*link)]
+        is_batched = self._is_batched(options)
         callback.set_size(len(pairs))
         with _Uploads(self._cluster, options, True, callback) as uploads:
             for source, target in pairs:
                 found = os.stat(source)
-                if stat.S_ISDIR(found.st_mode):
+                if is_batched and stat.S_ISDIR(found.st_mode):
                     uploads.add(self._strip_protocol(target), None, source)
-                elif stat.S_ISREG(found.st_mode) and found.st_size <= _SMALL:
+                elif is_batched and stat.S_ISREG(found.st_mode) and found.st_size <= _SMALL:
                     with open(source, "rb", buffering=0) as file:
                         uploads.add(self._strip_protocol(target), file.readall(), source)
                 else:

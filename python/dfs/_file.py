@@ -55,7 +55,7 @@ class File(io.BufferedIOBase):
         self._is_draft = mode[0] in "wx"
         self._is_staged = self._is_draft and not autocommit
         self._is_due = not threading.current_thread().daemon
-        self._has_gap = self._is_doomed = self._is_dropped = False
+        self._has_gap = self._is_doomed = self._is_dropped = self._has_left_end = False
         self._append_limit = 64 << 10
         # Returns the outermost text or compression layer, while there is one.
         self._wrapper: Callable[[], io.IOBase | None] = lambda: None
@@ -127,6 +127,10 @@ class File(io.BufferedIOBase):
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), self.path)
         if self._lines_bytes:
             self._drop_lines()
+        # The own position tells it, because other programs may append at any time.
+        self._has_left_end = self.mode == "ab" and (whence, offset) != (os.SEEK_END, 0) and (
+            self._has_left_end or position < self._position
+        )
         self._position, self._ahead = position, (-1, b"")
         return position
 
@@ -227,6 +231,9 @@ class File(io.BufferedIOBase):
 
     def write(self, buffer: ReadableBuffer, /) -> int:
         handle, view = self._writer(), self._bytes_of(buffer)
+        if self._has_left_end:
+            # zipfile would append the header that it means to correct.
+            raise ValueError(f"mode a writes only at the end of {self.path}, so it cannot update an archive; use mode r+")
         with self._lock:
             try:
                 for start in range(0, 0 if self._is_doomed else len(view), self._PART):
@@ -252,6 +259,7 @@ class File(io.BufferedIOBase):
         handle = self._writer()
         size = self._position if size is None else size
         handle.truncate(size)
+        self._has_left_end = False
         return size
 
     def _writer(self) -> Handle:
@@ -265,9 +273,13 @@ class File(io.BufferedIOBase):
         return handle
 
     def flush(self) -> None:
-        """Sends buffered appends. Other clients see any other write to a named file at once."""
+        """Sends the writes to a named file, so that they outlive this process."""
         handle = self._open()
-        if self._append_limit < self._PART and not self._is_dropped and not handle.is_inherited():
+        if self._is_dropped or handle.is_inherited():
+            return
+        if self.mode[0] == "r" and self.writable():
+            handle.send_writes()
+        elif self._append_limit < self._PART:
             handle.flush()
 
     def _join_appends(self) -> None:

@@ -26,16 +26,11 @@ from ._mapper import Mapper
 from ._native import ATTEMPTS_MAX, Connection
 from ._past import AtOneSnapshot
 from ._sessions import Options, connection, hold
+from ._urls import PathOfUrl, authority, listed, options_of
 from ._wrappers import Compressed, Text
 
 Path = str | os.PathLike[str]
 T = TypeVar("T")
-
-
-class _PathOfUrl(str):
-    """A path with the options of its URL, because fsspec gives all URLs of a list to the file system of the first."""
-
-    named: dict[str, str]
 
 
 class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
@@ -89,16 +84,17 @@ class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
         if not text.startswith("dfs://"):
             return "/" + text.strip("/")
         name = "/" + text.removeprefix("dfs://").partition("/")[2].strip("/")
-        if named := cls._get_kwargs_from_urls(text):
-            name = _PathOfUrl(name)
+        if named := options_of(text):
+            name = PathOfUrl(name)
             name.named = named
         return name
 
     def _own_path(self, path: Any) -> Any:
+        listed.check()
         if isinstance(path, list):
             return [self._own_path(one) for one in path]
         name = type(self)._strip_protocol(path)
-        for named in [one.named for one in (path, name) if isinstance(one, _PathOfUrl)]:
+        for named in [one.named for one in (path, name) if isinstance(one, PathOfUrl)]:
             master, at = named.get("master"), named.get("at")
             if master not in (None, self._options.master):
                 why = f"{path!r} belongs to another cluster, with the master {master!r}"
@@ -112,9 +108,14 @@ class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
 
     @staticmethod
     def _get_kwargs_from_urls(url: str) -> dict[str, str]:
-        authority = url.removeprefix("dfs://").partition("/")[0] if url.startswith("dfs://") else ""
-        at, _, master = authority.rpartition("@")
-        return {key: urllib.parse.unquote(text) for key, text in (("master", master), ("at", at)) if text}
+        if listed.authorities is not None:
+            listed.authorities.add(authority(url))
+        return options_of(url)
+
+    @property
+    def _fs_token(self) -> str:
+        listed.check()
+        return str(super()._fs_token)
 
     def unstrip_protocol(self, name: Path) -> str:
         """The URL of a path. It names the masters and the snapshot if this file system does."""
@@ -133,6 +134,8 @@ class FileSystem(ListingCalls, BulkCalls, metaclass=AtOneSnapshot):
         **options: Any,
     ) -> Any:
         name = self._strip_protocol(path)
+        # The letters of a mode may come in any order, as in the "ta" of Dask.
+        mode = "".join(sorted(mode, key=lambda letter: letter not in "rwxa"))
         compression = compression and get_compression(name, compression)
         if mode[:1] == "r" and (compression or "+" not in mode):
             return super().open(name, mode, compression=compression, **options)
@@ -322,11 +325,11 @@ def _pump(source: Any, target: Any, callback: Callback) -> None:
 
 @contextlib.contextmanager
 def _one_version(file: Any) -> Iterator[None]:
-    """Fails if another program has emptied the file during the block. A decompressor has its own checksum."""
+    """Fails if another program has rewritten the file during the block. A decompressor has its own checksum."""
     handle = file._open() if isinstance(file, File) else None
-    before = handle and handle.rewrites()
+    before = handle and handle.version()
     yield
-    if handle and handle.rewrites() != before:
+    if handle and handle.is_rewritten_since(before):
         raise OSError(errno.ESTALE, "another program has rewritten the file during the read", file.path)
 
 

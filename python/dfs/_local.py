@@ -1,14 +1,23 @@
-"""Writes a local file so that it appears whole or not at all."""
+"""The local side of a transfer. It follows links to directories, and a file appears whole or not at all."""
 
 import contextlib
 import errno
 import os
+import pathlib
 import secrets
 import shutil
 import stat
 import tempfile
 from collections.abc import Iterator
 from typing import IO
+
+
+def pairs_below(source: str, target: str) -> Iterator[tuple[str, str]]:
+    """The sources and targets below a link, which fsspec does not enter. A link to a directory above is not entered."""
+    if os.path.isdir(source) and not any(os.path.samefile(source, above) for above in pathlib.Path(source).parents):
+        for name in sorted(os.listdir(source)):
+            yield (pair := (os.path.join(source, name), f"{target}/{name}"))
+            yield from pairs_below(*pair)
 
 
 @contextlib.contextmanager

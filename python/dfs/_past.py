@@ -6,6 +6,8 @@ from typing import Any
 from fsspec import AbstractFileSystem
 from fsspec.config import apply_config
 
+from ._urls import listed
+
 
 class AtOneSnapshot(type(AbstractFileSystem)):  # type: ignore[misc]
     """Replaces `at` by its snapshot's exact name before fsspec records the options.
@@ -18,9 +20,14 @@ class AtOneSnapshot(type(AbstractFileSystem)):  # type: ignore[misc]
         at = options.get("at")
         if isinstance(at, datetime.date):
             at = at.isoformat()
-        if at is None or "/" in at:
-            return super().__call__(*arguments, **options)
-        present = super().__call__(*arguments, **options | {"at": None})
-        past = super().__call__(*arguments, **options | {"at": present._cluster.find_snapshot(at)})
-        past._spellings.add(at)
-        return past
+        if not isinstance(at, str | None):
+            raise TypeError(f"at takes a snapshot's name, a time as text, or a datetime, but not {at!r}")
+        if at is None:
+            instance = super().__call__(*arguments, **options)
+        else:
+            exact = at if "/" in at else super().__call__(*arguments, **options | {"at": None})._cluster.find_snapshot(at)
+            # fsspec's cache would retain a connection for each snapshot that the program has ever read.
+            instance = super().__call__(*arguments, **options | {"at": exact, "skip_instance_cache": True})
+            instance._spellings.add(at)
+        listed.authorities = set()
+        return instance

@@ -1,6 +1,7 @@
 """The connections of this process. A forked child opens its own, and each ends with its process."""
 
 import atexit
+import collections
 import contextlib
 import functools
 import multiprocessing.util
@@ -8,9 +9,10 @@ import os
 import threading
 import weakref
 from collections.abc import Callable
-from typing import NamedTuple, NoReturn, Protocol
+from multiprocessing.reduction import ForkingPickler
+from typing import Any, NamedTuple, NoReturn, Protocol
 
-from ._native import Connection, owes_files, settle_files
+from ._native import Connection, owes_files, raise_loss, settle_files
 
 
 class Options(NamedTuple):
@@ -29,6 +31,8 @@ wrappers: weakref.WeakSet[Wrapper] = weakref.WeakSet()
 # A connection works for the user and the group that have opened it.
 _Key = tuple[Options, int, int]
 _connections: dict[_Key, Connection] = {}
+# The masters of the first connection. A fork or a snapshot must not find another cluster after a `chdir`.
+_masters: dict[_Key, str] = {}
 # A lock of the parent may be held by a thread that the child lacks.
 _locks: dict[tuple[int, _Key], threading.RLock] = {}
 
@@ -41,10 +45,20 @@ def connection(options: Options) -> Connection:
     with _locks.setdefault((os.getpid(), key), threading.RLock()):
         known = _connections.get(key)
         if known is None or not known.is_usable():
-            known = _connections[key] = _connect(options)
+            present = options._replace(at=None), *key[1:]
+            known = _connections[key] = _connect(options._replace(master=_masters.get(present, options.master)))
+            _masters.setdefault(present, known.masters())
             # Unlike atexit, this also runs in the children of multiprocessing.
             multiprocessing.util.Finalize(None, _end, (key,), exitpriority=-100)
+            if multiprocessing.parent_process():
+                ForkingPickler.dumps = _dump_unless_lost  # type: ignore[method-assign]
         return known
+
+
+def _dump_unless_lost(*arguments: Any, dumps: Callable[..., memoryview] = ForkingPickler.dumps, **options: Any) -> memoryview:
+    """Fails the task that has lost a dropped file, when its result is sent. A pool ignores the exit status of its workers."""
+    raise_loss()
+    return dumps(*arguments, **options)
 
 
 class Hold:
@@ -52,12 +66,15 @@ class Hold:
 
 
 _holds: weakref.WeakValueDictionary[Options, Hold] = weakref.WeakValueDictionary()
+# Each URL and each task of Dask makes an instance, and need not connect again.
+_recent: collections.deque[Hold] = collections.deque(maxlen=4)
 
 
 def hold(options: Options) -> Hold:
     held = _holds.setdefault(options, new := Hold())
     if held is new:
         weakref.finalize(new, _disconnect, options).atexit = False
+        _recent.append(new)
     return held
 
 

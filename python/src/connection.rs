@@ -105,6 +105,10 @@ impl Connection {
         self.0.is_usable()
     }
 
+    fn masters(&self) -> Result<String> {
+        Ok(self.0.get()?.masters())
+    }
+
     fn shutdown(&self, py: Python<'_>) -> PyResult<()> {
         let dfs = self.0.get()?;
         Ok(py.detach(|| guarded(|| dfs.shutdown(FAREWELL)))?)

@@ -20,6 +20,10 @@ const DETACHED_BYTES_MIN: usize = 64 << 10;
 /// The handles that this process has made.
 static HANDLES: AtomicU64 = AtomicU64::new(0);
 
+/// The attributes of a file at one moment.
+#[pyclass(frozen, module = "dfs._native")]
+struct Version(Metadata);
+
 /// An open file. It has no position.
 #[pyclass(frozen, module = "dfs._native")]
 pub struct Handle {
@@ -109,9 +113,13 @@ impl Handle {
         Ok(size)
     }
 
-    /// A number that changes when a program empties the file to rewrite it.
-    fn rewrites(&self, py: Python<'_>) -> PyResult<u32> {
-        Ok(self.metadata(py)?.rewrites())
+    /// The present state of the file, for [`Handle::is_rewritten_since`].
+    fn version(&self, py: Python<'_>) -> PyResult<Version> {
+        self.metadata(py).map(Version)
+    }
+
+    fn is_rewritten_since(&self, py: Python<'_>, before: &Version) -> PyResult<bool> {
+        Ok(self.metadata(py)?.is_rewritten_since(&before.0))
     }
 
     /// Returns `len` bytes, or fewer at the end of the file.
@@ -183,6 +191,11 @@ impl Handle {
             }),
             false => Ok(()),
         }
+    }
+
+    /// Passes the writes to the cluster, so that they outlive this process and enter the next snapshot.
+    fn send_writes(&self, py: Python<'_>) -> PyResult<()> {
+        self.wait(py, Effect::Change, File::send_writes)
     }
 
     fn truncate(&self, py: Python<'_>, size: u64) -> PyResult<()> {

@@ -26,6 +26,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     owed::prepare()?;
     module.add("ATTEMPTS_MAX", dfs_client::tree::ATTEMPTS_MAX)?;
     module.add_function(wrap_pyfunction!(owed::owes_files, module)?)?;
+    module.add_function(wrap_pyfunction!(owed::raise_loss, module)?)?;
     module.add_function(wrap_pyfunction!(owed::settle_files, module)?)?;
     module.add_class::<connection::Connection>()?;
     module.add_class::<file::Handle>()?;

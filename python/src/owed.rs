@@ -7,9 +7,10 @@
 use crate::{calls::guarded, fork::Local, writer::Writer};
 use pyo3::prelude::*;
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     ffi::{c_int, c_void},
-    io::{Error, Result, Write, stderr},
+    io::{Error, ErrorKind, Result, Write, stderr},
     path::{Path, PathBuf},
     process, ptr,
     sync::{
@@ -50,6 +51,11 @@ static OWED: Mutex<BTreeMap<u64, Owed>> = Mutex::new(BTreeMap::new());
 /// The id of this process, once it has lost a file.
 static LOSER: AtomicU32 = AtomicU32::new(0);
 
+thread_local! {
+    /// The last loss on this thread that no exception has named yet, with the id of its process.
+    static UNRAISED: Cell<Option<(u32, String)>> = const { Cell::new(None) };
+}
+
 pub fn all() -> MutexGuard<'static, BTreeMap<u64, Owed>> {
     OWED.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -73,7 +79,19 @@ fn report_discard(path: &Path, why: &str) {
 /// Reports a failure that no caller can receive.
 pub fn report_loss(path: &Path, why: &dyn std::fmt::Display) {
     LOSER.store(process::id(), Ordering::Relaxed);
-    let _ = writeln!(stderr(), "dfs could not store {}: {why}", path.display());
+    let text = format!("dfs could not store {}: {why}", path.display());
+    let _ = writeln!(stderr(), "{text}");
+    // A thread that ends sends no further result.
+    let _ = UNRAISED.try_with(|loss| loss.set(Some((process::id(), text))));
+}
+
+/// Raises, once, a loss that this thread has only printed.
+#[pyfunction]
+pub fn raise_loss() -> Result<()> {
+    match UNRAISED.take() {
+        Some((loser, text)) if loser == process::id() => Err(Error::other(text)),
+        _ => Ok(()),
+    }
 }
 
 /// Whether the exit handlers of Python have run.
@@ -103,13 +121,18 @@ extern "C" fn at_exit(status: c_int, _: *mut c_void) {
     let files = std::mem::take(&mut *all());
     let is_empty = files.is_empty();
     let settle = move || {
+        // The connections whose cluster does not answer. Each further file would wait as long.
+        let mut silent = Vec::new();
         for owed in files
             .into_values()
             .filter(|owed| !owed.writer.is_inherited())
         {
             if owed.is_draft && (status != 0 || !owed.is_due) {
                 report_discard(&owed.path, "did not finish it");
+            } else if silent.contains(&owed.connection) {
+                report_loss(&owed.path, &"the cluster does not answer");
             } else if let Err(error) = guarded(|| owed.store()) {
+                silent.extend((error.kind() == ErrorKind::TimedOut).then_some(owed.connection));
                 report_loss(&owed.path, &error);
             }
         }

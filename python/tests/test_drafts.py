@@ -3,6 +3,7 @@
 import gzip
 import os
 import signal
+import zipfile
 from typing import Any
 
 import fsspec
@@ -83,6 +84,20 @@ def test_a_failed_store_prints_its_cause_and_fails_the_program(top: str, python:
     assert (f"could not store {top}/a" in said, "exists" in said, program.returncode) == (True, True, 1), said
 
 
+@pytest.mark.parametrize(
+    "run",
+    [
+        "with futures.ProcessPoolExecutor(1) as pool: pool.submit(work).result()",
+        "with multiprocessing.Pool(1) as pool: pool.apply(work)",
+    ],
+)
+def test_a_worker_that_loses_a_file_fails_its_task(top: str, python: Any, run: str) -> None:
+    work = f"def work(): file = fs.open('{top}/a', 'x'); file.write('second'); fs.pipe('{top}/a', b'first')"
+    program = python(f"{HEAD}from concurrent import futures\n{work}\n{run}")
+    said = program.communicate()[1]
+    assert (f"could not store {top}/a" in said.splitlines()[-1], program.returncode) == (True, 1), said
+
+
 @pytest.mark.parametrize("retry", ["fs.pipe(path, b'new')", "fs.pipe({path: b'new'})", "fs.open(path, 'wb').write(b'new')"])
 @pytest.mark.parametrize("end", ["del first", "pass"])
 def test_an_abandoned_attempt_yields_to_its_retry(fs: Any, top: str, python: Any, retry: str, end: str) -> None:
@@ -108,6 +123,44 @@ def test_a_compressed_record_is_one_append(fs: Any, top: str, monkeypatch: Any) 
         file.write("record")
     assert sizes == [0, 0, 0]
     assert [gzip.decompress(fs.cat_file(path)) for path in fs.find(top)] == [b"record"] * 3
+
+
+def test_the_letters_of_a_mode_come_in_any_order(fs: Any, top: str) -> None:
+    for mode in "tw", "ta":
+        with fsspec.open(f"dfs://{top}/a", mode, compression="gzip") as file:
+            file.write(mode)
+    assert gzip.decompress(fs.cat_file(f"{top}/a")) == b"twta"
+
+
+def test_an_appender_that_goes_back_fails(fs: Any, top: str) -> None:
+    with pytest.raises(ValueError, match="only at the end"), fs.open(f"{top}/a", "ab") as file:
+        zipfile.ZipFile(file, "w").writestr("member", "text")
+    with fs.open(f"{top}/a", "ab") as file:
+        file.truncate(file.seek(0))
+        file.write(b"new")
+    assert fs.cat_file(f"{top}/a") == b"new"
+
+
+def test_a_flushed_update_outlives_its_process(fs: Any, top: str, python: Any) -> None:
+    fs.pipe(f"{top}/a", b"old")
+    program = python(f"file = fs.open('{top}/a', 'r+b'); file.write(b'new'); file.flush(); os._exit(0)")
+    assert (program.communicate(), fs.cat_file(f"{top}/a")) == (("", ""), b"new")
+
+
+@pytest.mark.alone
+def test_an_exit_waits_once_for_a_silent_cluster(top: str, python: Any) -> None:
+    code = f"""
+files = [dfs.FileSystem(timeout=5).open('{top}/' + name, 'wb') for name in 'abc']
+for file in files: file.write(b'new')
+print(); input()"""
+    masters, writer = list(map(int, os.environ["MASTER_PIDS"].split())), python(code)
+    writer.stdout.readline()
+    for master in masters:
+        os.kill(master, signal.SIGSTOP)
+    said = writer.communicate("\n")[1]
+    for master in masters:
+        os.kill(master, signal.SIGCONT)
+    assert (said.count("could not store"), said.count("the cluster does not answer"), writer.returncode) == (3, 2, 1), said
 
 
 @pytest.mark.alone

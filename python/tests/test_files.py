@@ -102,6 +102,14 @@ def test_threads_share_a_file_without_losing_or_repeating_a_byte(fs, top):
             assert sorted(pool.map(file.read, map(len, parts))) == parts
 
 
+def test_threads_share_a_new_directory(fs, top):
+    with ThreadPoolExecutor(4) as pool:
+        for number in range(100):
+            fs.ls(top)
+            list(pool.map(fs.pipe_file, [f"{top}/{number}/{name}" for name in "abcd"], [b""] * 4))
+    assert len(fs.find(top)) == 400
+
+
 def test_a_url_with_another_master_is_refused(fs, top):
     with pytest.raises(ValueError, match="three slashes"):
         fs.rm(f"dfs://old{top}", recursive=True)
@@ -188,7 +196,7 @@ def test_the_permissions_of_the_user_apply(fs, top, shell, python):
 fs.cat('{top}/secret')
 os.setgroups([]); os.setgid(65534); os.setuid(65534)
 for call, path in [(fs.cat, 'closed/a'), (fs.ls, 'closed'), (fs.cat, 'secret'), (fs.touch, 'shown'), (fs.touch, 'new'),
-                   (fs.rm, 'shown'), (fs.mkdir, 'new'), (fs.rm, 'tmp/other'), (fs.touch, 'tmp/other'),
+                   (fs.rm, 'shown'), (fs.mkdir, 'new'), (fs.rm, 'tmp/other'),
                    (lambda path: fs.open(path, 'ab'), 'shown'), (lambda path: fs.mv(path, '{top}/tmp/b'), 'tmp/other')]:
     try:
         call('{top}/' + path)

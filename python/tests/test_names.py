@@ -115,6 +115,49 @@ def test_a_url_retains_its_cluster() -> None:
         fsspec.open_files(["dfs:///a", "dfs://127.0.0.1:1/a"])[1].open()
 
 
+def test_no_list_mixes_the_present_and_a_snapshot(fs: Any, top: str, shell: Any) -> None:
+    shell("dfs snapshot create listed")
+    urls = [f"dfs://{top}/a", f"dfs://listed@{top}/a"]
+    for mixed in urls, urls[::-1]:
+        with pytest.raises(ValueError, match="a list of URLs"):
+            fsspec.get_fs_token_paths(mixed)
+    assert [fsspec.open(url).fs.at is None for url in urls] == [True, False]
+
+
+def test_a_fork_stays_with_the_cluster_of_its_parent(top: str, python: Any) -> None:
+    code = f"""
+import multiprocessing
+fs.ls('/'); os.environ['DFS_MASTER'] = '127.0.0.1:1'
+with multiprocessing.get_context('fork').Pool(1) as pool: print(pool.apply(fs.isdir, ['{top}']))"""
+    assert python(code).communicate() == ("True\n", "")
+
+
+def test_a_user_who_overwrites_a_file_of_another_leaves_its_owner(fs: Any, top: str, shell: Any, python: Any) -> None:
+    shell(
+        f"""cp -rL var/lib/dfs/identity/client writer; chown -R 65534 writer; cd mnt/dfs{top}
+            mkdir -m 777 open; mkdir -m 1777 sticky; mkdir -m 755 closed
+            echo older | tee {{open,sticky,closed}}/{{a,b,c}}; chown 7:8 */*; chmod 666 */*"""
+    )
+    code = f"""
+os.setgroups([]); os.setgid(65534); os.setuid(65534)
+for folder in fs.ls('{top}', detail=False):
+    fs.pipe(folder + '/a', b'new'); fs.pipe({{folder + '/b': b'new', folder + '/c': b'new'}})"""
+    user = python(code, DFS_IDENTITY=f"{os.environ['DFS_ROOT']}/writer", DFS_MASTER="127.0.0.1")
+    assert user.communicate() == ("", "")
+    found = fs.find(top, detail=True).values()
+    assert [(one["uid"], one["gid"], fs.cat_file(one["name"])) for one in found] == [(7, 8, b"new")] * 9
+
+
+def test_an_upload_follows_a_link_to_a_directory(fs: Any, top: str, tmp_path: pathlib.Path) -> None:
+    (tmp_path / "tree").mkdir()
+    (tmp_path / "other/deep").mkdir(parents=True)
+    (tmp_path / "other/deep/a").write_bytes(b"text")
+    (tmp_path / "other/back").symlink_to("../tree")
+    (tmp_path / "tree/link").symlink_to("../other")
+    fs.put(str(tmp_path / "tree"), f"{top}/copy", recursive=True)
+    assert fs.cat(fs.find(top)) == {f"{top}/copy/link/deep/a": b"text"}
+
+
 def test_an_exclusive_upload_loses_to_a_file_that_appears_meanwhile(fs: Any, top: str, tmp_path: pathlib.Path) -> None:
     (tmp_path / "a").write_bytes(b"second")
     with pytest.raises(FileExistsError):
@@ -132,11 +175,11 @@ def test_a_failed_connection_names_its_remedy(python: Any, monkeypatch: Any, tmp
         fsspec.open("dfs://sales/a.csv").open()
 
 
-def test_a_read_starts_again_after_a_rewrite(fs: Any, top: str, shell: Any, tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize("how", ["sync", "notrunc"])
+def test_a_read_starts_again_after_a_rewrite(fs: Any, top: str, shell: Any, tmp_path: pathlib.Path, how: str) -> None:
     fs.pipe(f"{top}/a", b"x" * 3_000_000)
-    fs.get_file(
-        f"{top}/a", tmp_path / "a", callback=Meanwhile(lambda: shell(f"head -c 3000000 /dev/zero > mnt/dfs{top}/a"))
-    )
+    rewrite = f"dd if=/dev/zero of=mnt/dfs{top}/a bs=1000000 count=3 conv={how} status=none"
+    fs.get_file(f"{top}/a", tmp_path / "a", callback=Meanwhile(lambda: shell(rewrite)))
     assert set((tmp_path / "a").read_bytes()) == {0}
 
 

@@ -105,6 +105,8 @@ def test_times_are_spelled_as_for_a_mount(fs, top, snapshot):
         with pytest.raises(OSError, match=why) as raised:
             dfs.FileSystem(at=at).ls("/")
         assert raised.value.errno == errno.EINVAL
+    with pytest.raises(TypeError, match="a datetime"):
+        dfs.FileSystem(at=now.timestamp())
 
 
 def test_a_user_needs_the_permission_both_then_and_now(fs, top, snapshot, shell, python):
@@ -145,12 +147,10 @@ def test_the_url_of_another_snapshot_is_refused(fs, top, snapshot, shell):
         old.cat(f"dfs://{top[1:]}-2@{top}/a")
 
 
-def test_a_dropped_instance_ends_its_connection(top, snapshot):
-    at = snapshot().at
-    old = dfs.FileSystem(at=at, timeout=77, skip_instance_cache=True)
-    assert old.ls(top) == []
-    options = old._options
-    assert any(key[0] == options for key in dfs._sessions._connections)
-    del old
+def test_a_loop_over_snapshots_retains_few_connections(top, snapshot):
+    at, sessions = snapshot().at, dfs._sessions
+    timeouts = range(80, 81 + sessions._recent.maxlen)
+    for timeout in timeouts:
+        assert dfs.FileSystem(at=at, timeout=timeout).ls(top) == []
     gc.collect()
-    assert not any(key[0] == options for key in dfs._sessions._connections)
+    assert [key[0].timeout for key in sessions._connections if key[0].at == at] == list(timeouts[1:])

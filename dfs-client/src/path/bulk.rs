@@ -365,10 +365,9 @@ impl<'a> Writer<'a> {
         match &old {
             Some(_) if self.mode == Mode::New => return Err(Errno::EEXIST.into()),
             Some(old) => check_regular(old.kind).and_then(|()| parent.require(User::WRITE, old))?,
-            None => {}
+            None => parent.check_change(name)?,
         }
-        parent.check_change(name)?;
-        let Some(content) = small else {
+        let (Some(content), true) = (small, parent.may_change(name)?) else {
             return Ok(false);
         };
         let file = WholeFile {

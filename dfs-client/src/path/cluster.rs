@@ -147,6 +147,11 @@ impl Remote {
         Ok(())
     }
 
+    /// Whether the caller may replace this name. A user who may not can often still write its file.
+    pub(super) fn may_change(&self, name: &Name) -> Result<bool> {
+        unless(ErrorKind::PermissionDenied, self.check_change(name)).map(|may| may.is_some())
+    }
+
     pub(super) fn entries(&self) -> Result<Vec<Entry>> {
         if let Some(past) = self.session.past.get() {
             return past.entries(&self.session, self.inode);

@@ -43,8 +43,8 @@ pub enum Mode {
     /// Each write waits for the cluster, so put small ones through a `BufWriter`.
     Append,
     /// Writes a draft, which gets its name at [`File::close`]. It then replaces any file with that name, and
-    /// takes its permissions and extended attributes. A file with several names gets the draft's content instead.
-    /// A draft that is dropped leaves no trace.
+    /// takes its owner, permissions and extended attributes. A file gets the draft's content instead if it has several
+    /// names, or if the caller may not replace it with one of the same owner. A draft that is dropped leaves no trace.
     Replace,
     /// Like [`Mode::Replace`], but fails if the name exists at the open or at the close.
     New,
@@ -101,8 +101,9 @@ impl File {
         let handle = match mode {
             Mode::Read => parent.open_to_read(&name)?.file,
             Mode::Replace | Mode::New => {
-                parent.check_change(&name)?;
-                unless(ErrorKind::NotFound, parent.check_writable(&name))?;
+                if unless(ErrorKind::NotFound, parent.check_writable(&name))?.is_none() {
+                    parent.check_change(&name)?;
+                }
                 parent
                     .wait(
                         at.dfs
@@ -279,6 +280,14 @@ impl File {
         self.note(at.wait(self.present()?.setattr(set))).map(drop)
     }
 
+    /// The work of [`io::Write::flush`], for a binding that shares the file among threads.
+    #[doc(hidden)]
+    pub fn send_writes(&self) -> Result<()> {
+        let at = &self.connection.root.session;
+        self.present()
+            .map_or(Ok(()), |file| self.note(at.wait(file.flush())))
+    }
+
     /// Makes all writes durable.
     pub fn sync_all(&self) -> Result<()> {
         let at = &self.connection.root.session;
@@ -373,9 +382,7 @@ impl io::Write for File {
     }
 
     fn flush(&mut self) -> Result<()> {
-        let at = &self.connection.root.session;
-        self.present()
-            .map_or(Ok(()), |file| self.note(at.wait(file.flush())))
+        self.send_writes()
     }
 }
 

@@ -59,6 +59,11 @@ impl FileSystem {
         self.0.end(deadline)
     }
 
+    /// The masters that this handle has found, as [`Options::master`] takes them.
+    pub fn masters(&self) -> String {
+        self.0.root.session.dfs.settings().master.join(",")
+    }
+
     /// The snapshot that [`Options::at`] has selected. As that option, the result selects the same one at any later time.
     pub fn snapshot(&self) -> Option<&str> {
         self.0.root.session.past.get().map(|past| &*past.name)
@@ -112,7 +117,7 @@ impl FileSystem {
         })
     }
 
-    /// Opens a file and calls `read`. It starts again if another program has meanwhile emptied the file to rewrite it,
+    /// Opens a file and calls `read`. It starts again if another program has meanwhile rewritten the file,
     /// or if the file has been replaced and can no longer be read.
     pub fn read_with<T>(
         &self,
@@ -121,9 +126,9 @@ impl FileSystem {
     ) -> Result<T> {
         again_if_stale(|| {
             let mut file = self.open(&path)?;
-            let (before, result) = (file.metadata()?.rewrites(), read(&mut file)?);
+            let (before, result) = (file.metadata()?, read(&mut file)?);
             let why = "another program keeps rewriting the file";
-            let is_same = file.metadata()?.rewrites() == before;
+            let is_same = !file.metadata()?.is_rewritten_since(&before);
             is_same
                 .then_some(result)
                 .ok_or_else(|| Error::new(ErrorKind::StaleNetworkFileHandle, why))
@@ -194,14 +199,18 @@ impl FileSystem {
             }
         }
         for directory in missing.into_iter().rev() {
-            let is_made = unless(ErrorKind::AlreadyExists, self.create_dir(directory))?.is_some();
-            // Another client may have made it meanwhile.
-            if !is_made
-                && !unless(ErrorKind::NotFound, self.metadata(directory))?
-                    .is_some_and(|found| found.is_dir())
-            {
-                return Err(Errno::EEXIST.into());
-            }
+            again_if_stale(|| {
+                if unless(ErrorKind::AlreadyExists, self.create_dir(directory))?.is_some() {
+                    return Ok(());
+                }
+                // The name is absent if its maker has removed it again, or is a thread that still awaits its reply.
+                unless(ErrorKind::NotFound, self.attr(directory, false))?.ok_or(Errno::ESTALE)?;
+                let found = unless(ErrorKind::NotFound, self.metadata(directory))?;
+                found
+                    .filter(Metadata::is_dir)
+                    .map(drop)
+                    .ok_or(Errno::EEXIST.into())
+            })?;
         }
         Ok(())
     }

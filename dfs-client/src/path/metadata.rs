@@ -57,10 +57,12 @@ impl Metadata {
         Permissions::from_mode(self.mode())
     }
 
-    /// Changes with each rewrite of the file from its start, but not with an append.
+    /// Whether a program has emptied the file since `before`, or has changed it without making it longer.
     #[doc(hidden)]
-    pub fn rewrites(&self) -> u32 {
-        self.0.truncations
+    pub fn is_rewritten_since(&self, Metadata(before): &Metadata) -> bool {
+        let now = &self.0;
+        now.truncations != before.truncations
+            || (now.mtime != before.mtime && now.size <= before.size)
     }
 
     /// The owner.

@@ -39,9 +39,12 @@ pub(super) fn publish(
         let old = parent.lookup(name)?;
         check_regular(old.kind)?;
         parent.require(User::WRITE, &old)?;
-        match old.links {
-            0 | 1 => inherit(&draft, &old).map(|()| false),
-            _ => overwrite(&parent.session, file, &old).map(|()| true),
+        let takes_owner = || {
+            give(&draft, draft.stat_of(&old)).map(|new| (new.uid, new.gid) == (old.uid, old.gid))
+        };
+        match old.links <= 1 && parent.may_change(name)? && takes_owner()? {
+            true => inherit(&draft, &old).map(|()| false),
+            false => overwrite(&parent.session, file, &old).map(|()| true),
         }
     };
     match unless(ErrorKind::NotFound, again_if_stale(succeed))? {
@@ -50,7 +53,7 @@ pub(super) fn publish(
     }
 }
 
-/// Gives a file the content of a draft, so that all its names show that content.
+/// Gives a file the content of a draft, where the draft could not take its names or its owner.
 fn overwrite(at: &Session, draft: &OpenFile, old: &Attr) -> Result<()> {
     let kill_privileges = at.user.uid != 0;
     let how = OpenHow {
