@@ -1,5 +1,12 @@
 //! Entry point of `dfs`: parses the command line, runs the subcommand and sets the exit code.
 
+/// Replaces the macro of std, which panics once the reader of `2>&1 | head` has ended.
+macro_rules! eprintln {
+    ($($text:tt)*) => {{
+        let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{}\n", format_args!($($text)*)));
+    }};
+}
+
 mod admin;
 mod args;
 mod backup;

@@ -15,6 +15,9 @@ use std::{collections::BTreeSet, io::Write};
 /// Runs `dfs mounts` for the whole cluster.
 pub(crate) async fn mounts(args: &args::Mounts, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
+    if let Some(remedy) = &admin.relayed {
+        return Err(Failure::Declined(remedy.clone()));
+    }
     let all = admin.condition(true).await?.mounts;
     if let Some(typed) = &args.clear {
         let names = Vec::from_iter(BTreeSet::from_iter(all.iter().map(|one| &*one.machine)));
