@@ -51,6 +51,9 @@ pub enum SettingsError {
         /// The parser's report, which quotes the line.
         source: Box<toml::de::Error>,
     },
+    /// The file has bytes that are no text, outside its comments.
+    #[error("{0}: the line has an unknown encoding; save the file as UTF-8")]
+    Encoding(Origin),
     /// A key is unknown, or its value is unusable.
     #[error("{origin}: {key}: {problem}")]
     Setting {

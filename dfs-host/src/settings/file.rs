@@ -65,9 +65,17 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, SettingsErr
         Origin::File(path.to_owned(), breaks.count() + 1)
     };
     let table = toml::from_str::<BTreeMap<Spanned<String>, Value>>(&text);
-    let table = table.map_err(|source| SettingsError::Syntax {
-        origin: origin(source.span().map_or(0, |span| span.start)),
-        source: Box::new(source),
+    let table = table.map_err(|source| {
+        let at = source.span().map_or(0, |span| span.start);
+        let start = text.get(..at).and_then(|before| before.rfind('\n'));
+        let mut line = text[start.map_or(0, |end| end + 1)..]
+            .chars()
+            .take_while(|next| !"#\n".contains(*next));
+        let (origin, source) = (origin(at), Box::new(source));
+        match line.any(|next| next == char::REPLACEMENT_CHARACTER) {
+            true => SettingsError::Encoding(origin),
+            false => SettingsError::Syntax { origin, source },
+        }
     })?;
     let mut entries: Vec<_> = table.into_iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);

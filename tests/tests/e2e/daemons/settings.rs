@@ -101,5 +101,6 @@ fn files_of_other_editors_are_read() {
         assert!(output.contains("rack = \"a\"  # c.toml:2"), "{output}");
     }
     assert!(check("", "minion", b"rack = 'Z\xfcrich'", 2).contains("as UTF-8"));
+    assert!(check("", "minion", [&utf16[..], b"\n"].concat(), 2).contains("as UTF-8"));
     assert!(check("", "minion", "\nrack = a", 2).contains("c.toml:2: invalid TOML"));
 }
