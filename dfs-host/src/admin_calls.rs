@@ -57,6 +57,8 @@ pub enum Use {
 pub struct Row<'a> {
     /// Whether a mount passes the call on for a user without a key.
     pub is_relayed: bool,
+    /// Whether only a release before the previous one sends the call. Its answer has another form there.
+    pub is_retired: bool,
     /// The user within whose permissions the master answers.
     pub asker: Option<&'a mut Asker>,
     /// The inodes that a limited client or a relayed user must be able to use.
@@ -70,6 +72,10 @@ pub struct Row<'a> {
 impl<'a> Row<'a> {
     fn relayed(&mut self) {
         self.is_relayed = true;
+    }
+
+    fn retired(&mut self) {
+        (self.is_relayed, self.is_retired) = (true, true);
     }
 
     fn asker(&mut self, asker: &'a mut Asker) {
@@ -159,8 +165,8 @@ calls! {
     CloneTree { asker, request, to } CLIENTS.relayed().asker(asker)
         .uses(&mut request.subject.directory, Use::Read).uses(to, Use::Write).token(&mut request.token);
     Remover { token } CLIENTS.relayed().token(token);
-    PollErase { asker, subject } CLIENTS.relayed().asker(asker)
-        .audit("forget", erased(subject)).uses(&mut subject.directory, Use::Erase);
+    PollErase { asker, subject } CLIENTS.relayed().audit("forget", erased(subject, asker))
+        .asker(asker).uses(&mut subject.directory, Use::Erase);
 
     TakeSnapshot {} ADMINISTRATORS;
     SnapshotDirectories {} ADMINISTRATORS;
@@ -209,14 +215,19 @@ calls! {
     Activity {} ADMINISTRATORS;
     Users {} ADMINISTRATORS;
 
-    RetiredHistory {} EVERYONE.relayed();
-    RetiredUndo {} EVERYONE.relayed();
-    RetiredForget {} EVERYONE.relayed();
-    RetiredForgetAs {} EVERYONE.relayed();
-    RetiredErase {} EVERYONE.relayed();
-    RetiredOffsiteProgress {} EVERYONE.relayed();
-    RetiredOccupancy {} EVERYONE.relayed();
-    RetiredBackupSpace {} EVERYONE.relayed();
+    RetiredHistory {} EVERYONE.retired();
+    RetiredUndo {} EVERYONE.retired();
+    RetiredForget {} EVERYONE.retired();
+    RetiredForgetAs {} EVERYONE.retired();
+    RetiredErase {} EVERYONE.retired();
+    RetiredOffsiteProgress {} EVERYONE.retired();
+    RetiredOccupancy {} EVERYONE.retired();
+    RetiredBackupSpace {} EVERYONE.retired();
+}
+
+/// The refusal of a call that is retired.
+pub fn too_old() -> FsError {
+    FsError::Invalid(format!("this command {}", dfs_proto::wire::too_old()))
 }
 
 /// Withdraws the details that a caller may not ask for.
@@ -270,11 +281,11 @@ fn cold(setting: ColdSetting) -> String {
     }
 }
 
-fn erased(Subject { directory, name }: &Subject) -> String {
+fn erased(Subject { directory, name }: &Subject, asker: &Asker) -> String {
     let name = name
         .as_ref()
         .map_or("all names".to_owned(), ToString::to_string);
-    format!("inode {directory}: {name}")
+    format!("inode {directory}: {name}, by user {}", asker.user.uid)
 }
 
 fn offsite(change: &OffsiteChange) -> Option<String> {

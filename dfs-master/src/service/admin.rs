@@ -44,7 +44,7 @@ use tarpc::context::Context;
 macro_rules! retired {
     ($($call:ident)+) => {$(
         async fn $call(self, _: Context) -> Result<(), FsError> {
-            Err(FsError::Invalid(format!("this command {}", dfs_proto::wire::too_old())))
+            Err(dfs_host::admin_calls::too_old())
         }
     )+};
 }

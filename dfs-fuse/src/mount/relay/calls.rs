@@ -108,6 +108,9 @@ impl Calls {
     async fn admit(&self, request: &mut AdminRequest) -> Result<(), FsError> {
         admin_calls::narrow(request, Clearance::Client);
         let row = admin_calls::row(request);
+        if row.is_retired {
+            return Err(admin_calls::too_old());
+        }
         if let Some(asker) = row.asker {
             (asker.user, asker.is_privileged) = (self.user.clone(), self.user.uid == 0);
         }

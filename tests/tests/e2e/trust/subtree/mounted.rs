@@ -129,6 +129,8 @@ mod as_root {
             done
             status=$(cd /; dfs status); [[ $status != *unreachable* && $status != *refused* ]]
             fails denied dfs ls closed; fails denied dfs locate detour
+            fails identity dfs mounts --all
+            exec 3> >(:); wait $!; code=0; (set +x; dfs du 2>&3) || code=$?; [ $code = 1 ]
             fails identity dfs quota set . --inodes 5; fails identity dfs ls "$top/hidden/own""#,
         );
         // An administrator's root differs from the mount's, so `/home` must not be the real one.
@@ -161,7 +163,8 @@ mod as_root {
             says 1000 stat -c %u own/work/text; [ "$(stat -c %a own/tool)" = 755 ]; [ ! -e own/roots/file ]
             fails 'permission to write' dfs undo closed/file; fails 'permission to write' dfs undo closed
             fails 'another user' dfs undo shared/other; fails shared/other dfs undo shared; [ "$(ls shared)" = mine ]
-            says 'the past of 1 file' dfs forget shared/mine; fails identity dfs snapshot keep none"#;
+            says 'the past of 1 file' dfs forget shared/mine; fails identity dfs snapshot keep none
+            says 'mine, by user 1000' "$top/dfs" --identity "$admin" audit"#;
         let admin = admin.folder.display();
         run(&folder, &format!("top=$PWD; admin={admin}; {script}"));
     }
