@@ -347,8 +347,12 @@ mod as_root {
             r#"cd '{}'; "$TOP/packaging/stage" "$PWD/prefix"; PATH=$PWD/prefix/bin:$PATH; set -x
             dfs up 'my mount' --data 'my data' --minions 1
             prefix/share/dfs/outdated
+            mount -t tmpfs none /run; mkdir /run/dfs-replaced; record=/run/dfs-replaced/$(stat -Lc %d-%i prefix/bin/dfs)
             cp --remove-destination "$DFS_BIN/dfs" prefix/bin/
-            fails prefix/share/dfs/outdated --restart | tee output
+            cat prefix/share/dfs/{{protocol,previous-release}} > $record
+            fails prefix/share/dfs/outdated > output; fails grep 'another protocol' output
+            {{ cat prefix/share/dfs/protocol; echo 0.5.0; }} > $record
+            fails prefix/share/dfs/outdated --restart | tee output; grep 'another protocol' output
             for name in master minion-1 mount; do grep "($(cat "my data/run/$name.pid")): as root" output; done
             [ "$(grep -c '^  dfs-' output)" = 3 ]
             eval "$(grep -om 1 'dfs down.*' output)"
