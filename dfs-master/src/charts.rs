@@ -2,7 +2,10 @@
 //!
 //! The record serves only for display, so it is not logged. A missing or damaged file shortens the charts.
 
-use crate::folder::{CHARTS, CHARTS_NEW, USED_SPACE};
+use crate::{
+    earlier::{self, USED_SPACE},
+    folder::{CHARTS, CHARTS_NEW},
+};
 use dfs_host::disk::{self, Disk};
 use dfs_proto::{
     activity::{ChartQuery, Frame, Period, Point, Series, Step},
@@ -125,27 +128,22 @@ impl Charts {
             let text = read(USED_SPACE).unwrap_or_default();
             String::from_utf8_lossy(&text)
                 .lines()
-                .filter_map(released_sample)
+                .filter_map(earlier::space_sample)
+                .map(hourly_frame)
                 .collect()
         })
     }
 }
 
-fn released_sample(line: &str) -> Option<Frame> {
-    let mut words = line.split(' ');
-    let at: i64 = words.next()?.parse().ok().filter(|at| *at > 0)?;
-    let space = Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?));
-    let step = (Period::Week, at - at % Period::Week.step_s());
-    Some((
-        step,
-        vec![(
-            Series::CLUSTER,
-            Point {
-                space,
-                ..Point::default()
-            },
-        )],
-    ))
+fn hourly_frame((at, space): (i64, (u64, u64))) -> Frame {
+    let point = Point {
+        space: Some(space),
+        ..Point::default()
+    };
+    (
+        (Period::Week, at - at % Period::Week.step_s()),
+        vec![(Series::CLUSTER, point)],
+    )
 }
 
 #[cfg(test)]

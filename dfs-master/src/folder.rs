@@ -4,6 +4,7 @@
 //! else, and again with `made` set once log and tables exist. An interrupted first start is
 //! therefore redone, while a folder that lost its log, tables or marker is rejected.
 
+use crate::earlier::{PARTIAL_IMAGE, USED_SPACE};
 use dfs_host::{
     disk::{self, Disk},
     folder::is_draft,
@@ -28,8 +29,6 @@ const REMOVED: &str = "removed";
 pub const KEPT: &str = "kept";
 /// This file records that the master has notified `no_leader`, and not yet the end.
 pub const LEADERLESS: &str = "leaderless";
-/// This file has the hourly samples of the used space, up to version 0.5.0.
-pub const USED_SPACE: &str = "used-space";
 /// This file has the charts of the console.
 pub const CHARTS: &str = "charts";
 /// The temporary name of [`CHARTS`].
@@ -44,6 +43,8 @@ const MEMBER_FORMAT: u32 = 2;
 const PINS_FORMAT: u32 = 3;
 /// The format of a folder with the index of changes, which earlier builds would not maintain.
 const INDEX_FORMAT: u32 = 4;
+/// The format of a folder at the newest format level, whose commands the previous release would apply by other rules.
+const LEVEL_FORMAT: u32 = 5;
 /// The member id of a file system's first master.
 pub const FOUNDER: u32 = 1;
 /// Files that an uninitialised folder may contain, besides drafts.
@@ -94,7 +95,7 @@ pub enum FolderError {
     Damaged(String),
     /// The format version is unsupported.
     #[error(
-        "the data folder has format {0} and this build of dfs-master knows formats 1 to 3: use the build \
+        "the data folder has format {0} and this build of dfs-master knows formats 1 to {LEVEL_FORMAT}: use the build \
          that wrote it, or a newer one"
     )]
     Format(u32),
@@ -271,7 +272,7 @@ pub const MEMBER_ENTRIES: [&str; 12] = [
     "log",
     "tables",
     "reserve",
-    "image.new",
+    PARTIAL_IMAGE,
     Remembered::FILE,
     DISCARDED,
     USED_SPACE,
@@ -368,10 +369,7 @@ fn read(disk: &dyn Disk) -> Result<Option<Marker>, FolderError> {
     let format = serde_json::from_slice::<serde_json::Value>(&bytes[..length]);
     let format = format.map_err(|error| FolderError::Damaged(error.to_string()))?;
     match format.get("format").and_then(serde_json::Value::as_u64) {
-        Some(known)
-            if [FORMAT, MEMBER_FORMAT, PINS_FORMAT, INDEX_FORMAT]
-                .map(u64::from)
-                .contains(&known) => {}
+        Some(known) if (u64::from(FORMAT)..=LEVEL_FORMAT.into()).contains(&known) => {}
         Some(other) => {
             return Err(FolderError::Format(
                 u32::try_from(other).unwrap_or(u32::MAX),
@@ -410,9 +408,29 @@ pub fn raise_format(disk: &dyn Disk) -> Result<(), FolderError> {
     raise(disk, PINS_FORMAT)
 }
 
-/// Makes the builds without the index of changes refuse the folder.
-pub fn mark_indexed(disk: &dyn Disk) -> Result<(), FolderError> {
-    raise(disk, INDEX_FORMAT)
+/// The format that a master has last given its folder.
+#[derive(Debug, Default)]
+pub struct Raised(u32);
+
+impl Raised {
+    /// Makes the builds refuse the folder that lack the index of changes, or the format level of tables that are `is_latest`.
+    pub fn cover(&mut self, disk: &dyn Disk, is_latest: bool) -> Result<(), FolderError> {
+        let format = if is_latest {
+            LEVEL_FORMAT
+        } else {
+            INDEX_FORMAT
+        };
+        if self.0 < format {
+            raise(disk, format)?;
+            self.0 = format;
+        }
+        Ok(())
+    }
+
+    /// Whether the folder may have an index of changes.
+    pub fn admits_index(&self) -> bool {
+        self.0 >= INDEX_FORMAT
+    }
 }
 
 fn raise(disk: &dyn Disk, format: u32) -> Result<(), FolderError> {
@@ -528,10 +546,10 @@ mod tests {
         assert!(refused.contains("log/anchor"), "{refused}");
 
         let newer = fresh();
-        put(&newer, MARKER, r#"{"format": 5, "something": true}"#);
+        put(&newer, MARKER, r#"{"format": 6, "something": true}"#);
         assert!(matches!(
             open(&*newer, || FilesystemId(9)),
-            Err(FolderError::Format(5))
+            Err(FolderError::Format(6))
         ));
 
         let damaged = fresh();

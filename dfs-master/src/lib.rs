@@ -11,6 +11,7 @@ pub mod activity;
 pub mod charts;
 pub mod config;
 pub mod daemon;
+mod earlier;
 pub mod folder;
 pub mod fsck;
 #[cfg(any(test, fuzzing))]

@@ -207,7 +207,10 @@ const LAYERS: &[(&str, Layers)] = &[
         "dfs-master",
         // One folder for each layer, so that no two folders import each other.
         &[
-            (0, &["charts", "config", "folder", "metrics", "paged"]),
+            (
+                0,
+                &["charts", "config", "earlier", "folder", "metrics", "paged"],
+            ),
             (1, &["raft"]),
             (2, &["leader_base"]),
             (3, &["trust"]),

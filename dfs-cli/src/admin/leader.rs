@@ -156,7 +156,9 @@ impl Search<'_> {
         let asked = self.followers.iter().map(|one| alarms(self.keyring, one));
         let mut all = futures::future::join_all(asked).await.into_iter();
         let alarms = all.find(|one| !one.is_empty()).unwrap_or_default();
-        if alarms.is_empty() && self.errors.iter().any(DialError::is_refusal) {
+        // A follower takes masters of an old release for silent, although one of them may lead.
+        let is_unheard = alarms.is_empty() || self.errors.iter().any(DialError::is_other_release);
+        if is_unheard && self.errors.iter().any(DialError::is_refusal) {
             return Failure::Untrusted(why);
         }
         let mut outage = Outage::Silent(masters.because.clone());

@@ -70,7 +70,7 @@ pub(super) async fn drop_revoked(site: &Installation, masters: &[String]) -> Res
         for address in masters.iter().flat_map(|text| text.parse()) {
             match dial_as(&keyring, &address, &greeting, DIAL_TIMEOUT).await {
                 Err(error) if !error.is_refusal() => {}
-                dialed => return Some(dialed.err()?.to_string().contains("is revoked")),
+                dialed => return Some(dialed.err()?.is_revoked()),
             }
         }
         None

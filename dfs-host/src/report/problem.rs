@@ -150,6 +150,10 @@ problems! {
         format!("The new master {name} cannot be reached at {address}."),
         "Check with `sudo ss -ltnp` there that it listens. Then check its `listen` and `advertise`, and the firewall.",
     ).about(name);
+    MasterTooOld MASTER_TOO_OLD "master_too_old" { name: String } => say(
+        format!("Master {name} {}.", dfs_proto::wire::too_old()),
+        format!("Stop it, install this build there, and start it with {}.", advice::start("master")),
+    ).about(name);
     LearnerSilent LEARNER_SILENT "learner_silent" { name: String } => say(
         format!("Master {name} is silent, and has no vote."),
         format!("Start it with {}, or run `sudo dfs master remove {}`.", advice::start("master"), shell_word(&name)),

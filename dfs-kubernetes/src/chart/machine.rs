@@ -87,7 +87,7 @@ async fn note_members(client: &Client) -> Result<(), Error> {
 
 fn explained(error: &Error) -> String {
     match error.to_string() {
-        why if why.contains("is revoked") => RETIRED.to_owned(),
+        why if why.contains(dfs_proto::wire::REVOKED) => RETIRED.to_owned(),
         why => why,
     }
 }

@@ -8,7 +8,7 @@ use dfs_proto::{
     error::FsError,
     log::record::{Place, Vote},
     service::{AppendReply, Campaign, Consensus, Envelope, MemberState, StreamPart, VoteReply},
-    wire::Caller,
+    wire::{Caller, REVOKED},
 };
 use dfs_proto::{payload::Payload, service::PeerReport};
 use dfs_trust::{Authority, Generation, Role, Secret};
@@ -25,7 +25,7 @@ pub(crate) fn admit_master(member: &Member, caller: Caller) -> Result<(), String
             external: false,
             ..
         } if principal.role == Role::Master => match member.is_revoked(principal.id) {
-            true => Err(format!("{principal} is revoked")),
+            true => Err(format!("{principal} {REVOKED}")),
             false => Ok(()),
         },
         Caller::Open => Err("masters use plain TCP only with the setting `insecure`".to_owned()),

@@ -216,7 +216,9 @@ pub(crate) fn findings(leader: &Leader, machines: &[MachineStatus]) -> (Vec<Alar
 /// The note about a mount with another build than the leader's.
 pub(crate) fn outdated(mount: &MountStatus) -> Option<Alarm> {
     let build = dfs_host::report::mount_build(mount).to_owned();
-    let is_other = mount.state == MountState::Serves && build != dfs_host::version::get();
+    let is_other = mount.state == MountState::Serves
+        && build != dfs_host::version::get()
+        && !dfs_host::version::is_too_old(&build);
     let problem = Problem::MountOutdated {
         host: mount.machine.clone(),
         point: mount.health.point.clone(),

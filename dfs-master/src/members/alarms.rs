@@ -45,13 +45,12 @@ fn of_availability(status: &GroupStatus, margin: &str, away: &BTreeSet<String>) 
     } else if voters == 2 {
         alarms.push(Problem::TwoVoters {});
     }
-    for one in status
-        .masters
-        .iter()
-        .filter(|one| !one.role.votes() && is_missed(one))
-    {
+    for one in status.masters.iter().filter(|one| is_missed(one)) {
         let (name, address) = (status.name(one), one.address.clone());
         alarms.push(match one.role {
+            // Such a master calls the others, but they refuse its handshake.
+            _ if dfs_host::version::is_too_old(&one.build) => Problem::MasterTooOld { name },
+            role if role.votes() => continue,
             MasterRole::Spare => Problem::SpareUnreachable { name, address },
             _ => Problem::LearnerSilent { name },
         });
@@ -199,4 +198,40 @@ fn describe(trust: &TrustState, is_meant: impl Fn(IdentityId) -> bool) -> Vec<St
             .then(|| format!("the {kind} on {}", row.machine))
     });
     described.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_host::report::kind;
+
+    #[test]
+    fn a_silent_spare_is_blamed_on_its_release_before_the_firewall() {
+        for (build, expected) in [
+            ("0.5.0", kind::MASTER_TOO_OLD),
+            ("0.6.0", kind::SPARE_UNREACHABLE),
+        ] {
+            let spare = MasterStatus {
+                member: 2,
+                machine: "beta".to_owned(),
+                address: "beta:7400".to_owned(),
+                identity: None,
+                role: MasterRole::Spare,
+                silent_ms: Some(9000),
+                pid: None,
+                build: build.to_owned(),
+                lag: 0,
+                sync_us: 0,
+                page: None,
+                behind: None,
+            };
+            let status = GroupStatus {
+                masters: vec![spare],
+                ..GroupStatus::default()
+            };
+            let found = of_availability(&status, "", &BTreeSet::new());
+            let kinds = found.into_iter().map(|one| one.alarm().label.kind);
+            assert_eq!(Vec::from_iter(kinds), [expected]);
+        }
+    }
 }

@@ -39,7 +39,7 @@ pub(super) const APPLICANT_TIMEOUT: Duration = Duration::from_secs(10);
 const CLONE_REFUSAL: &str =
     "its data folder is a copy of a running master's: stop it, and empty the copy";
 
-/// The reply of the original itself.
+/// The reply of the original itself. Its text is part of the protocol: a master that is_previous has no other form.
 const ORIGINAL_REFUSAL: &str =
     "its data folder is a copy of this master's: stop it, and empty the copy";
 
@@ -189,7 +189,10 @@ impl Member {
                 0u32
             };
             if let (Some(why), 6) = (&refusal, count) {
-                tracing::warn!(address, "another master refuses this one: {why}");
+                tracing::warn!(
+                    address,
+                    "the exchange with another master is refused: {why}"
+                );
             }
             refusal
                 .iter()

@@ -10,7 +10,11 @@ use crate::{
 };
 use dfs_host::task;
 use dfs_meta::identity;
-use dfs_meta::tables::{rows::IndexRow, txn::Rows};
+use dfs_meta::tables::{
+    level::{self, Level},
+    rows::IndexRow,
+    txn::Rows,
+};
 use dfs_proto::{
     error::FsError,
     service::{IdentityState, MemberState},
@@ -39,7 +43,7 @@ struct Upkeep {
     /// The reserve, while the leader's state does not have it.
     reserve: Option<Reserve>,
     checkpointed: Duration,
-    is_marked_indexed: bool,
+    format: crate::folder::Raised,
     /// The last time at which a master served.
     led: Duration,
     /// The applied index at which the revocations were read.
@@ -201,9 +205,12 @@ impl Upkeep {
             _ if host.group.election_timeout().is_some() => member.secrets.follow(host).await?,
             _ => {}
         }
-        if !self.is_marked_indexed && host.group.reader().view_tables().has::<IndexRow>(())? {
-            crate::folder::mark_indexed(&*host.disk).map_err(unavailable)?;
-            self.is_marked_indexed = true;
+        let tables = host.group.reader().view_tables();
+        let is_latest = level::has(&tables, Level::LATEST)?;
+        if is_latest || tables.has::<IndexRow>(())? {
+            self.format
+                .cover(&*host.disk, is_latest)
+                .map_err(unavailable)?;
         }
         watched.map_err(unavailable)
     }

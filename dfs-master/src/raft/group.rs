@@ -15,7 +15,7 @@ use super::{
     store::Store,
     types::{TypeConfig, known, membership_of},
 };
-use crate::{config::SyncMode, metrics::Metrics};
+use crate::{config::SyncMode, earlier, metrics::Metrics};
 use dfs_host::{
     disk::{self, Disk},
     threads,
@@ -157,8 +157,7 @@ fn open_log(opening: &Opening) -> Result<Log, GroupError> {
         if let Some((applied, _)) = known(&opening.machine.position()).map_err(stopped)? {
             log.align(applied)?;
         }
-        // An earlier release may have left this file.
-        disk::remove_if_there(&*opening.disk, "image.new").map_err(stopped)?;
+        disk::remove_if_there(&*opening.disk, earlier::PARTIAL_IMAGE).map_err(stopped)?;
     }
     Ok(log)
 }

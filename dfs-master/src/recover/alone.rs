@@ -98,6 +98,9 @@ async fn ask_others(
             Ok(dialed) => Some(findings(dialed, PATIENCE).await)
                 .filter(|found| found.is_set_back)
                 .map(|found| found.lineage),
+            Err(error) if error.is_other_release() => {
+                return Err(RecoverError::OtherRelease(error));
+            }
             Err(error) => (!error.is_refusal()).then_some(None),
         };
         stopped.ok_or_else(|| RecoverError::OtherMasterRuns(address.to_string()))

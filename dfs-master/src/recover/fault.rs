@@ -24,6 +24,9 @@ pub enum RecoverError {
          command on the one with the least lag in `dfs master list`"
     )]
     OtherMasterRuns(String),
+    /// A master or minion runs, but cannot be asked. It may have newer changes.
+    #[error(transparent)]
+    OtherRelease(dfs_proto::wire::DialError),
     /// The folder is locked by another process, or cannot be created.
     #[error(transparent)]
     Lock(#[from] LockError),

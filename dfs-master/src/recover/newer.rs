@@ -6,7 +6,7 @@ use crate::{
 };
 use dfs_meta::reader::Reader;
 use dfs_proto::{error::FsError, id::FilesystemId, log::Kept, wire::Keyring};
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use std::time::Duration;
 
 /// Time for a minion to describe its copy. The running master checks the silent ones.
@@ -47,7 +47,8 @@ impl Copies {
         let lineages = minions
             .iter()
             .map(|(_, row)| lineage_of(&row.registration, filesystem, keyring, PATIENCE));
-        let (said, lineages) = tokio::join!(join_all(asking), join_all(lineages));
+        let (said, lineages) = tokio::join!(join_all(asking), try_join_all(lineages));
+        let lineages = lineages.map_err(|why| FsError::Invalid(format!("the minion at {why}")))?;
         let said = said.into_iter().flatten();
         Ok(Copies {
             kept: said.map(|one| (one.at.to_string(), one.kept)).collect(),

@@ -1,6 +1,6 @@
 //! The path of late changes: recall leases, apply a prefix, and set the other changes aside (W6).
 
-use crate::{leader::Leader, leader_base::paths, sessions::footprint};
+use crate::{earlier, leader::Leader, leader_base::paths, sessions::footprint};
 use dfs_host::report::Problem;
 use dfs_meta::{
     command::{Act, LateChange},
@@ -214,7 +214,7 @@ impl Leader {
         let mut folders = late::unsettled(&self.reader.view_tables()).ok()?;
         if folders.is_empty() {
             folders.push((
-                self.earlier_conflicts()?,
+                earlier::unlisted_conflicts(&self.reader)?,
                 "Late changes were set aside".to_owned(),
             ));
         }
@@ -232,28 +232,6 @@ impl Leader {
             (!more.is_empty()).then(|| format!("Further folders of conflicts: {}.", more.len()));
         let folders = Vec::from_iter(named.iter().map(sentence).chain(more)).join(" ");
         Some(Problem::Conflicts { folders }.alarm())
-    }
-
-    /// A folder of conflicts that a mount of an earlier release has filled.
-    fn earlier_conflicts(&self) -> Option<InodeId> {
-        let top = self
-            .reader
-            .lookup(InodeId::ROOT, &Name::conflicts())
-            .ok()?
-            .answer
-            .inode;
-        let entries = self
-            .reader
-            .readdir(top, 0, INODES_PER_QUESTION_MAX, true, |_| false)
-            .ok()?
-            .answer
-            .entries;
-        entries.into_iter().find_map(|entry| {
-            entry
-                .attr
-                .filter(|attr| attr.size > 0)
-                .map(|attr| attr.inode)
-        })
     }
 }
 

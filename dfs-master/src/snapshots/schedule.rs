@@ -7,6 +7,7 @@ use dfs_meta::{
     history::{expiry::Sweep, pins::PinChange, retention::squeezed},
     tables::{
         key::all,
+        level::{self, Level},
         rows::{HistoryRow, IndexRow, TrashRow},
         txn::Rows,
     },
@@ -34,7 +35,7 @@ pub(crate) struct Schedule {
     sweep: Sweep,
     shedder: Shedder,
     pace: Pace,
-    is_marked_indexed: bool,
+    format: folder::Raised,
 }
 
 impl Schedule {
@@ -53,7 +54,7 @@ impl Schedule {
     /// Opens the trash, and closes it while removals must free their rows.
     async fn switch_trash(&self, snapshots: &SnapshotState) -> Result<(), FsError> {
         let row = snapshots.reader.view_tables().row::<TrashRow>(())?;
-        let is_known = row.is_some() || self.is_marked_indexed;
+        let is_known = row.is_some() || self.format.admits_index();
         let is_open = !snapshots.are_snapshots_paused()?;
         if is_known && row.map(|row| row.is_open) != Some(is_open) {
             snapshots
@@ -68,10 +69,10 @@ impl Schedule {
         let until = snapshots.now() + SLICE / 2;
         for _ in 0..STEPS_MAX {
             let row = snapshots.reader.view_tables().row::<IndexRow>(())?;
-            if !self.is_marked_indexed && !snapshots.space.reserve.lock().read_only() {
-                folder::mark_indexed(&*snapshots.host.disk)
-                    .map_err(super::requests::unavailable)?;
-                self.is_marked_indexed = true;
+            if !snapshots.space.reserve.lock().read_only() {
+                let is_latest = level::has(&snapshots.reader.view_tables(), Level::LATEST)?;
+                let raised = self.format.cover(&*snapshots.host.disk, is_latest);
+                raised.map_err(super::requests::unavailable)?;
             }
             let is_complete = row.is_some_and(|row| row.filling.is_none());
             if is_complete || snapshots.now() >= until || snapshots.are_snapshots_paused()? {

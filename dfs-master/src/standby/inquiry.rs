@@ -7,7 +7,7 @@ use dfs_proto::{
     log::{Kept, LogReceipt, StandbyFile},
     minion::Registration,
     service::MinionClient,
-    wire::{Address, Client, Greeting, Keyring, ServiceKind, dial_as, within},
+    wire::{Address, Client, DialError, Greeting, Keyring, ServiceKind, dial_as, within},
 };
 use dfs_trust::{Authority, IdentityId, Principal, Role};
 use std::net::SocketAddr;
@@ -33,30 +33,45 @@ pub fn keyring_of(authority: Option<&Authority>) -> Keyring {
     credentials.map(Keyring::of).unwrap_or_default()
 }
 
+/// Links to a minion. Returns `None` if it is silent, and fails if it runs but cannot be asked.
 async fn dial(
     minion: &Registration,
     filesystem: FilesystemId,
     keyring: &Keyring,
     patience: Duration,
-) -> Option<(Address, MinionClient)> {
-    let at: Address = minion.addresses.first()?.parse().ok()?;
+) -> Result<Option<(Address, MinionClient)>, DialError> {
+    let Some(Ok(at)) = minion.addresses.first().map(|text| text.parse()) else {
+        return Ok(None);
+    };
     let greeting = Greeting {
         service: ServiceKind::Minion,
         filesystem: Some(filesystem),
     };
-    let dialed = dial_as(keyring, &at, &greeting, patience).await.ok()?;
-    Some((at, MinionClient::over(dialed.link)))
+    match dial_as(keyring, &at, &greeting, patience).await {
+        Err(error) if error.is_other_release() => Err(error),
+        dialed => Ok(dialed
+            .ok()
+            .map(|dialed| (at, MinionClient::over(dialed.link)))),
+    }
 }
 
 /// The lineage below which a minion ignores masters (M4); `None` if it does not say.
+///
+/// Fails for a minion of another release, which may have a newer standby copy than any that answers.
 pub async fn lineage_of(
     minion: &Registration,
     filesystem: FilesystemId,
     keyring: &Keyring,
     patience: Duration,
-) -> Option<u64> {
-    let (_, client) = dial(minion, filesystem, keyring, patience).await?;
-    client.lineage(within(patience)).await.ok()?.ok()
+) -> Result<Option<u64>, DialError> {
+    let Some((_, client)) = dial(minion, filesystem, keyring, patience).await? else {
+        return Ok(None);
+    };
+    Ok(client
+        .lineage(within(patience))
+        .await
+        .ok()
+        .and_then(Result::ok))
 }
 
 impl Testimony {
@@ -68,7 +83,7 @@ impl Testimony {
         patience: Duration,
     ) -> Option<Testimony> {
         let asking = async {
-            let (at, client) = dial(minion, filesystem, keyring, patience).await?;
+            let (at, client) = dial(minion, filesystem, keyring, patience).await.ok()??;
             let copy = client.standby(within(patience)).await.ok()?.ok()??;
             let is_intact = copy.filesystem == filesystem && copy.damage.is_none();
             is_intact.then_some(Testimony {

@@ -48,7 +48,10 @@ impl Identities {
         let entry = entry.ok_or_else(|| format!("{principal} is not known here: {REJOIN}"))?;
         match entry.row.state {
             IdentityState::Active => Ok(entry),
-            IdentityState::Revoked => Err(format!("{principal} is revoked: {REJOIN}")),
+            IdentityState::Revoked => Err(format!(
+                "{principal} {}: {REJOIN}",
+                dfs_proto::wire::REVOKED
+            )),
             IdentityState::Unconfirmed => Err(format!(
                 "{principal} was restored from a backup, and waits for `dfs identity confirm`"
             )),

@@ -194,7 +194,7 @@ pub enum DialError {
 }
 
 impl DialError {
-    /// Whether the two ends do not trust each other, so that only an administrator can help.
+    /// Whether the peer runs, but the two ends do not accept each other, so that only an administrator can help.
     pub fn is_refusal(&self) -> bool {
         match self {
             DialError::BackingOff { last, .. } => last.is_refusal(),
@@ -204,9 +204,20 @@ impl DialError {
             | DialError::WrongAuthority { .. }
             | DialError::WrongIdentity { .. }
             | DialError::Tls { .. }
+            | DialError::TooOld { .. }
             | DialError::Denied { .. } => true,
             _ => false,
         }
+    }
+
+    /// Whether the peer runs a release that this one cannot talk to. It may be serving others.
+    pub fn is_other_release(&self) -> bool {
+        matches!(self, DialError::TooOld { .. } | DialError::Version { .. })
+    }
+
+    /// Whether the peer has refused this program's identity as revoked.
+    pub fn is_revoked(&self) -> bool {
+        matches!(self, DialError::Denied { why, .. } if why.contains(super::REVOKED))
     }
 
     pub(super) fn of_io(address: &Address, error: &io::Error) -> DialError {

@@ -34,6 +34,10 @@ pub fn too_old() -> String {
     )
 }
 
+/// The mark of a revoked identity in a refusal. It is part of the protocol, because a peer that is_previous
+/// can neither send nor decode a new kind of refusal.
+pub const REVOKED: &str = "is revoked";
+
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;
 /// Room for several CA certificates.

@@ -34,7 +34,9 @@ pub use codec::{
 pub use deadline::{time_left, unless_silent, within};
 pub use dial::{Dialed, dial, dial_as, dial_to_join, notices, relay};
 pub use dial_error::DialError;
-pub use handshake::{Greeting, PREVIOUS_RELEASE, PROTOCOL_VERSION, ServiceKind, Welcome, too_old};
+pub use handshake::{
+    Greeting, PREVIOUS_RELEASE, PROTOCOL_VERSION, REVOKED, ServiceKind, Welcome, too_old,
+};
 pub use keyring::Keyring;
 pub use peers::{
     ExpectedMinion, Masters, Padding, Pool, PoolSettings, Remembered, Renewer, Target, findings,

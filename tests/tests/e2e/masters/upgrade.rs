@@ -2,8 +2,12 @@
 //!
 //! scripts/earlier-builds reads the commit from this file.
 
-use super::{kill, leader, start, under_load, until_whole};
-use dfs_tests::cluster::Machines;
+use super::{kill, leader, start, three_lines, under_load, until_whole};
+use dfs_proto::{checksum::Crc32c, wire::PROTOCOL_VERSION};
+use dfs_tests::{
+    cluster::{Machine, Machines},
+    shell::Running,
+};
 use std::path::Path;
 
 /// The newest release.
@@ -20,8 +24,55 @@ fn programs() -> String {
     folder
 }
 
+/// Replaces a daemon by a listener that answers each handshake as the release before the previous one does.
+fn pose_as_too_old(machine: &Machine, daemon: &str, port: u16) -> Running {
+    // A welcome, and the answer to an inquiry. Their revision is read before their body.
+    let [welcome, authorities] = [2, 5].map(|kind| {
+        let [low, high] = PROTOCOL_VERSION.to_le_bytes();
+        let head = [0xd5, b'd', b'f', b's', low, high, kind, 18, 0, 0, 0, 0];
+        [&head[..], &Crc32c::of(&head).0.to_le_bytes()].concat()
+    });
+    kill(machine, daemon);
+    let listener = machine.start(&format!(
+        r#"exec python3 -c '
+import socketserver
+class Old(socketserver.BaseRequestHandler):
+    def handle(self):
+        head = self.request.recv(4096)
+        if head[1:4] == b"dfs":
+            self.request.sendall(bytes({welcome:?} if head[6] == 1 else {authorities:?}))
+socketserver.ThreadingTCPServer.allow_reuse_address = True
+server = socketserver.ThreadingTCPServer(("", {port}), Old)
+open("listens-{port}", "w")
+server.serve_forever()'"#
+    ));
+    machine.until(&format!("test -e listens-{port}"));
+    listener
+}
+
 mod as_root {
     use super::*;
+
+    #[test]
+    fn daemons_of_an_older_release_do_not_pass_for_lost() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        a.ok("dfs backup saved; dfs authority export authority");
+        let _masters = [&b, &c].map(|machine| pose_as_too_old(machine, "master", 7400));
+        let step = "upgrade all machines to 0.6.0 first";
+        a.until(&format!("grep '{step}' <(dfs status 2>&1)"));
+        kill(&a, "master");
+        a.fails(
+            "dfs-master recover --alone --data $PWD/var/lib/dfs/master",
+            step,
+        );
+        let _minion = pose_as_too_old(&b, "minion", 7500);
+        a.fails(
+            "dfs restore saved --data $PWD/restored --authority authority",
+            step,
+        );
+        a.ok("! grep -s 'made.: true' restored/dfs-master");
+    }
 
     #[test]
     fn a_group_is_upgraded_under_load_without_a_remount() {
@@ -62,6 +113,13 @@ mod as_root {
             all[0].until("grep ^mark var/lib/dfs/identity/client/masters");
         });
         all[1].ok("dfs snapshot create first; ls mnt/dfs/.snapshot/first; dfs check; test ! -e mnt/dfs/dfs-conflicts");
+        // The previous release would apply the log by other rules.
+        all[0].until("grep '\"format\": 5' var/lib/dfs/master/dfs-master");
+        kill(&all[0], "master");
+        all[0].fails(
+            "bin/dfs-master --config etc/dfs/master.toml",
+            "has format 5",
+        );
     }
 
     #[test]

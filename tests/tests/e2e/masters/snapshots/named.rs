@@ -32,7 +32,7 @@ mod waiting_as_root {
         start(&a, "master");
         b.ok("cmp mnt/dfs/.snapshot/v1/db/f ../f1; dfs snapshot remove v1; dfs snapshot create v1; test ! -e mnt/dfs/.snapshot/v1/db/f");
         b.until("dfs snapshot list | grep 'v2  holds 5'; dfs check");
-        b.ok("grep '\"format\": 4' ../?/var/lib/dfs/master/dfs-master");
+        b.until("grep '\"format\": 5' ../?/var/lib/dfs/master/dfs-master");
     }
 
     #[test]
