@@ -8,7 +8,8 @@ has_no_client() { # DIRECTORY
 }
 
 fresh() { # MACHINE [OPTION...]
-    local directory=${mounts[$1]}
+    local directory=${mounts[$1]-$root/mount-$1}
+    grep -q " $directory " /proc/mounts || mkdir -p "$directory"
     if grep -q " $directory " /proc/mounts; then
         within 30 umount "$directory"
         within 90 has_no_client "$directory"

@@ -1,4 +1,4 @@
-"""Adapts the machines of bench/distant for cost.py, and finds their daemons and metrics."""
+"""Adapts the machines of bench/distant for cost.py and services.py, and finds their daemons and metrics."""
 
 import contextlib
 import ctypes
@@ -12,13 +12,14 @@ from .harness import require
 
 ROOT, NET = Path("/run/bench"), "10.77.77"
 SYSTEM = os.environ.get("DISTANT_SYSTEM", "")
-IS_DFS = SYSTEM != "moosefs"
+IS_DFS = SYSTEM not in ("moosefs", "gluster")
 MACHINES = "a", "b", "c", "near", "far", "third"  # This is the order of their addresses.
 MASTERS, MINIONS = MACHINES[: 3 if SYSTEM == "dfs3" else 1], MACHINES[:3]
 MOUNTS = {"far": ROOT / "mount", "near": ROOT / "mount2", "third": ROOT / "mount3"}
 MASTER_PORT, MINION_PORT, MOUNT_PORT = 7480, 7481, 7491
 ROLES = {"dfs-fuse": "mounts", "dfs-minion": "minions", "dfs-master": "leader",
-         "mfsmount": "mounts", "mfschunkserver": "minions", "mfsmaster": "leader"}
+         "mfsmount": "mounts", "mfschunkserver": "minions", "mfsmaster": "leader",
+         "glusterfs": "mounts", "glusterfsd": "minions", "glusterd": "leader"}
 LIBC = ctypes.CDLL(None)
 
 
@@ -45,13 +46,18 @@ def prepare(plain_links: bool, strict: bool, mount_options: list[str]) -> None:
         distant("fresh", name, *mount_options, *extra)
 
 
-def metrics(machine: str, port: int) -> str:
-    """Fetches a daemon's metrics without a child process, whose time would count as the job's."""
+def socket_on(machine: str) -> socket.socket:
     with open(holder(machine) / "ns/net") as there, open("/proc/self/ns/net") as here:
         require(LIBC.setns(there.fileno(), 0) == 0, f"cannot enter the network of {machine}")
         link = socket.socket()
         LIBC.setns(here.fileno(), 0)
-    with link:
+    link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return link
+
+
+def metrics(machine: str, port: int) -> str:
+    """Fetches a daemon's metrics without a child process, whose time would count as the job's."""
+    with socket_on(machine) as link:
         link.connect(("127.0.0.1", port))
         link.sendall(b"GET /metrics HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n")
         return link.makefile().read()
