@@ -25,6 +25,8 @@ pub(crate) enum Put {
     Write,
     /// A write that waits for its commit, and can still fail.
     WriteThrough,
+    /// The last byte of a range of zeros that begins here. It needs a range without data.
+    EndOfZeros(u64),
 }
 
 impl File {
@@ -62,8 +64,25 @@ impl File {
         state.origins.renew(range);
     }
 
-    /// Buffers a write and returns its offset. Returns `None` if it needs the write
-    /// lease and that is missing, if earlier writes are in the backlog, or if pages would replace a pending write.
+    /// Whether bytes cannot enter the buffer now. A write needs the lease, and no earlier one in the backlog.
+    /// Pages must not replace a pending write.
+    fn refuses(&self, state: &mut State, offset: Option<u64>, len: u64, kind: Put) -> bool {
+        let range = offset.map(|at| FileRange::of(at, len));
+        let is_open = !state.errors.is_lost() && !state.is_collected;
+        let may_write = state.may_write() && !self.is_late(state) && !state.overhangs();
+        !is_open
+            || match (kind, range) {
+                (Put::Pages, _) => {
+                    range.is_some_and(|range| state.pages.overwritten(range).is_some())
+                }
+                (Put::EndOfZeros(start), Some(FileRange { end, .. })) => {
+                    !may_write || !state.is_blank(FileRange { start, end })
+                }
+                _ => !may_write,
+            }
+    }
+
+    /// Buffers a write and returns its offset, or `None` if the file [refuses](File::refuses) it.
     /// The caller has reserved dirty-byte budget; this releases any unused part.
     pub(crate) fn put(
         self: &Arc<Self>,
@@ -75,17 +94,7 @@ impl File {
     ) -> Result<Option<u64>, Error> {
         let (mtime, now, claimed) = (self.core.master.now(), self.core.now(), kind != Put::Pages);
         let mut state = self.state.lock();
-        let is_pending = |at| {
-            state
-                .pages
-                .overwritten(FileRange::of(at, data.len() as u64))
-                .is_some()
-        };
-        if state.errors.is_lost()
-            || state.is_collected
-            || claimed && (!state.may_write() || self.is_late(&state) || state.overhangs())
-            || !claimed && offset.is_some_and(is_pending)
-        {
+        if self.refuses(&mut state, offset, data.len() as u64, kind) {
             let lost = state.errors.is_lost();
             drop(state);
             self.core.give_back(data.len() as u64);

@@ -1,7 +1,8 @@
 //! fallocate: metadata-only range changes, ordered after the commit of all earlier writes.
 
-use super::state::{Committed, File};
+use super::state::{Committed, Content, File, State};
 use crate::{
+    cache::Part,
     error::Error,
     link::{Reply, Source},
 };
@@ -11,6 +12,18 @@ use dfs_proto::{
     extent::FileRange,
 };
 use std::sync::Arc;
+
+impl State {
+    /// Whether a range is known to have no data, in a file whose blocks this client is writing.
+    pub(super) fn is_blank(&mut self, range: FileRange) -> bool {
+        let Content::Extents(extents) = &mut self.committed.content else {
+            return false;
+        };
+        let is_hole = range.start >= self.committed.attr.size
+            || matches!(extents.part(range.start, range.end), Part::Hole(hole) if hole == range);
+        is_hole && !self.committed.stale && self.buffer.writes() > 0 && !self.buffer.touches(range)
+    }
+}
 
 impl File {
     /// Punches a range, or extends the file to its end. Each step is atomic; a file with very many

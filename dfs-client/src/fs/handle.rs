@@ -233,6 +233,27 @@ impl OpenFile {
         data: &[u8],
         kill_privileges: bool,
     ) -> Option<Result<u64, Error>> {
+        self.try_put(offset, data, kill_privileges, Put::Write)
+    }
+
+    /// Zeroes a range without data, and extends the file over it, by buffering its last byte. A growing disk image
+    /// thus needs no call to the master: the next commit carries the size, and each recovery treats it as a write.
+    fn try_zero(&self, range: FileRange, kill_privileges: bool) -> Option<Result<(), Error>> {
+        let last = range.end.checked_sub(1).filter(|_| !range.is_empty())?;
+        let kind = Put::EndOfZeros(range.start);
+        Some(
+            self.try_put(Some(last), &[0], kill_privileges, kind)?
+                .map(drop),
+        )
+    }
+
+    fn try_put(
+        &self,
+        offset: Option<u64>,
+        data: &[u8],
+        kill_privileges: bool,
+        kind: Put,
+    ) -> Option<Result<u64, Error>> {
         let len = u32::try_from(data.len()).ok()?;
         let may = self.file.may_write()
             && !self.file.is_between_sessions()
@@ -246,7 +267,7 @@ impl OpenFile {
         };
         let put = self
             .file
-            .put(offset, data, kill_privileges, Put::Write, &mut Some(charge));
+            .put(offset, data, kill_privileges, kind, &mut Some(charge));
         put.transpose()
     }
 
@@ -385,6 +406,13 @@ impl OpenFile {
         if keep_size {
             return Ok(());
         }
+        let added = FileRange {
+            start: self.file.size(),
+            end: range.end,
+        };
+        if let Some(done) = self.try_zero(added, kill_privileges) {
+            return done;
+        }
         let extend = RangeMode::Extend;
         self.file.fallocate(range, extend, kill_privileges).await
     }
@@ -398,6 +426,9 @@ impl OpenFile {
         kill_privileges: bool,
     ) -> Result<(), Error> {
         self.file.check_lost()?;
+        if extend && let Some(done) = self.try_zero(range, kill_privileges) {
+            return done;
+        }
         let mode = match extend {
             true => RangeMode::Zero,
             false => RangeMode::Punch,

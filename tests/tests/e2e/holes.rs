@@ -215,7 +215,10 @@ fn a_range_can_be_punched_zeroed_and_allocated() {
     expected.grow(400_001);
     kernel::fallocate(&file, KEEP, 0, 1 << 20).expect("has free space");
     expected.check(&file, "allocated");
-    assert_eq!(data(&file), [(0, 5_000), (105_000, 290_000)]);
+    let mut found = data(&file);
+    // The writer of a file may store the last byte of an allocation.
+    found.retain(|range| *range != (400_000, 400_001));
+    assert_eq!(found, [(0, 5_000), (105_000, 290_000)]);
 
     let (free, _, _) = kernel::statfs(&path).expect("the mount answers");
     for mode in [0, KEEP] {

@@ -45,6 +45,24 @@ assert 1 <= (large := cost(lambda i: (os.pwrite(table, bytes(1 << 20), 0), os.fs
     }
 
     #[test]
+    fn a_growing_image_needs_no_command_for_an_allocation() {
+        in_a_group(
+            r#"
+import ctypes
+image, size = synced("image", 1 << 16), lambda i: ctypes.c_long(i << 16)
+def grow(i, mode):
+    # The second range is a hole by then, as when the threads of qemu overtake each other.
+    for cluster in 2 * i + 2, 2 * i + 1:
+        assert ctypes.CDLL(None).fallocate(image, mode, size(cluster), size(1)) == 0
+    os.pwrite(image, b"data", (2 * i + 1) << 16); os.fsync(image)
+assert 1 <= (zeroed := cost(lambda i: grow(i, 16))) < 1.5, zeroed
+assert open("image", "rb").read() == bytes(1 << 16) + b"data".ljust(2 << 16, bytes(1)) * 200
+assert (extended := cost(lambda i: os.posix_fallocate(image, (401 + i) << 16, 1 << 16))) < 0.5, extended
+assert os.path.getsize("image") == 601 << 16"#,
+        );
+    }
+
+    #[test]
     fn a_lock_that_mounts_take_in_turns_is_seldom_refused() {
         in_a_group(
             r#"
