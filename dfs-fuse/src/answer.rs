@@ -39,9 +39,14 @@ use tokio::{
 };
 
 /// A reply that can be an error.
-pub(crate) trait Refuse: Send + 'static {
+pub(crate) trait Refuse: Sized + Send + 'static {
     /// Replies with an errno.
     fn refuse(self, errno: Errno);
+
+    /// Like [`Refuse::refuse`], when the cluster has not answered.
+    fn give_up(self, errno: Errno) {
+        self.refuse(errno);
+    }
 }
 
 macro_rules! refuse {
@@ -196,7 +201,7 @@ impl Answers {
             };
             answers.metrics.record(request, since.elapsed());
             let refuse = move || {
-                reply.refuse(errno);
+                reply.give_up(errno);
                 drop((row, done));
                 busy
             };
@@ -304,7 +309,12 @@ pub(crate) fn refuse<R: Refuse>(metrics: &Metrics, request: Request, reply: R, e
     } else {
         tracing::debug!(%inode, "{verb}: {error}");
     }
-    reply.refuse(errno);
+    match error {
+        Error::TimedOut { .. } | Error::SessionLost | Error::Refused(FsError::Unavailable(_)) => {
+            reply.give_up(errno)
+        }
+        _ => reply.refuse(errno),
+    }
 }
 
 #[cfg(test)]

@@ -17,7 +17,12 @@ static RELEASE: LazyLock<String> =
 pub(super) struct Lookup(pub(super) ReplyEntry);
 
 impl Refuse for Lookup {
+    /// A lasting refusal, as in a lost volume, stays EIO. A program would repeat the call for ever after EINTR.
     fn refuse(self, errno: Errno) {
+        self.0.error(errno);
+    }
+
+    fn give_up(self, errno: Errno) {
         self.0.error(harmless(errno, &RELEASE));
     }
 }
