@@ -41,6 +41,7 @@ async fn a_direct_and_a_deferred_removal_name_their_command() {
     dfs.unlink_by(InodeId::ROOT, &name("direct"), remover())
         .await
         .unwrap();
+    dfs.sync_names().await.unwrap();
     cluster.stop_master().await;
     let expected = ["direct", "inner"].map(|name| (name.to_owned(), End::Removed(remover())));
     assert_eq!(admin::ends(&cluster.data), expected);
