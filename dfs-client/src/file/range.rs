@@ -1,4 +1,6 @@
 //! fallocate: metadata-only range changes, ordered after the commit of all earlier writes.
+//!
+//! A range without data needs no such change while the file is being written, because a buffered zero ends it.
 
 use super::state::{Committed, Content, File, State};
 use crate::{
