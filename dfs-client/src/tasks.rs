@@ -6,6 +6,7 @@
 mod events;
 pub(crate) mod late;
 mod probes;
+mod redo;
 pub(crate) mod resume;
 mod revalidate;
 pub(crate) mod save;
@@ -113,6 +114,8 @@ pub(crate) fn start(
     spawn(age(core.clone(), table.clone()).boxed());
     spawn(close(core.clone(), table.clone()).boxed());
     spawn(async move { window::run(&c, &t).await }.boxed());
+    let (c, t) = (core.clone(), table.clone());
+    spawn(async move { redo::run(&c, &t).await }.boxed());
     spawn(sync(core.clone()).boxed());
     spawn(return_locks(table.clone()).boxed());
     spawn(probes::seek_master(core.clone()).boxed());

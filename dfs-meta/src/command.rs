@@ -293,6 +293,8 @@ pub enum LateChange {
     SetAside(Box<Delivery>),
     /// Like `Lapse`, and the session loses its locks on this file.
     TakeLocks(InodeId),
+    /// Logs these commits of the session's redo block, and seals it. Needs format level 15.
+    Replay(BlockId, Vec<dfs_proto::session::redo::Record>),
 }
 
 /// The files that stand for late changes which are set aside.

@@ -2,6 +2,7 @@
 
 pub mod batch;
 pub mod lapse;
+pub(crate) mod redo;
 
 use crate::namespace::outbox;
 use crate::{
@@ -79,6 +80,7 @@ pub fn operate(
         Change::LeaseIds => lease_ids(txn, session, grant),
         Change::Sync | Change::ResetPart { until: Some(_), .. } => Ok(Changed::Done),
         Change::Outbox(change) => lapse::report(txn, now, session, *change),
+        Change::Redo(step) => redo::apply(txn, now, session, step),
         Change::Reset { .. } | Change::ResetPart { until: None, .. } => {
             session::reset(txn, now, session).map(|()| Changed::Done)
         }

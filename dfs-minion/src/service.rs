@@ -16,7 +16,7 @@ use crate::{
 };
 use dfs_host::{task, threads};
 use dfs_proto::{
-    block::{Capability, ReplicaState},
+    block::{Capability, Piece, ReplicaState},
     error::BlockError,
     id::{BlockId, MinionId},
     log::{STANDBY_PART_MAX, StandbyCopy, StandbyFile},
@@ -25,6 +25,7 @@ use dfs_proto::{
         Append, Appended, BackgroundBytes, BlockBytes, DiskChange, DiskRefusal, GivenUp,
         HELD_PER_ANSWER_MAX, Look, Looked, Minion, RANGES_MAX,
     },
+    session::redo::UNLOGGED_PIECES_MAX,
     wire::{Caller, Welcome, probe},
 };
 use futures::future::{join_all, try_join_all};
@@ -247,6 +248,38 @@ impl Minion for Service {
         self.store
             .if_known(self.blocks.gaps(block, &ranges, reads))
             .await
+    }
+
+    async fn fence(
+        self,
+        context: Context,
+        block: BlockId,
+        from: u32,
+    ) -> Result<Vec<Piece>, BlockError> {
+        let closed = async {
+            self.store
+                .close(block)
+                .await?
+                .ok_or(BlockError::NotHere(block))
+        };
+        let length = self.store.if_known(closed).await?.length;
+        if length < from {
+            return Err(BlockError::Short { block, length });
+        }
+        // The leader logs these bytes as synced, even if their append was never acknowledged.
+        let synced = self
+            .clone()
+            .sync(context, Capability::default(), block, length);
+        synced.await?;
+        let (mut pieces, mut at) = (Vec::<Piece>::new(), from);
+        while at < length && pieces.len() < UNLOGGED_PIECES_MAX {
+            let range = (at, length.min(at + READ_BYTES_MAX));
+            let read = self.read_all(None, block, &[range]).await?;
+            pieces.extend(read.into_iter().flat_map(|one| one.pieces));
+            at = pieces.last().map_or(length, Piece::block_end);
+        }
+        pieces.truncate(UNLOGGED_PIECES_MAX);
+        Ok(pieces)
     }
 
     async fn cuts(

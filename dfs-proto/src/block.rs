@@ -69,7 +69,7 @@ pub struct Piece {
     /// The offset in that file.
     pub file_offset: u64,
     /// The writer's sequence number for the piece, so that a lost namespace can be rebuilt in
-    /// order.
+    /// order. In a redo block, it is the [mark](crate::session::redo::mark) of a commit.
     pub sequence: u64,
 }
 

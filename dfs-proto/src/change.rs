@@ -15,7 +15,7 @@ use crate::{
     extent::{Extent, FileRange},
     id::{BlockId, InodeId, MinionId, SessionId},
     name::Name,
-    session::LockWish,
+    session::{LockWish, redo::Redo},
     time::Timestamp,
     view::View,
 };
@@ -458,6 +458,8 @@ pub enum Change {
         /// The locks that replace the session's on these files.
         locks: Vec<(InodeId, LockWish)>,
     },
+    /// Begins, continues or ends the use of a redo block. A master that is_previous lacks this change.
+    Redo(Redo),
 }
 
 /// The reply to a [`Change`].

@@ -21,15 +21,16 @@ use dfs_proto::{
     view::EXTENTS_PER_COMMIT_MAX,
 };
 use futures::{FutureExt, future::join_all};
+use parking_lot::MutexGuard;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// The contents of the next commit.
-struct Proposal {
+pub(super) struct Proposal {
     /// The last batch included.
-    upto: u64,
-    commit: FileCommit,
-    extents: Vec<Extent>,
+    pub(super) upto: u64,
+    pub(super) commit: FileCommit,
+    pub(super) extents: Vec<Extent>,
     blocks: Vec<BlockId>,
 }
 
@@ -255,17 +256,22 @@ impl File {
             self.core.master.interrupt(&session);
             self.state.lock().base.stamp.version = None;
         }
-        self.committed((proposal, round), &attr, source);
+        let state = self.state.lock();
+        // The late changes of a later round repeat these bytes, because they build on the file before them.
+        if round == self.core.master.backlog.round() {
+            self.committed(state, proposal, &attr, source);
+        }
         Ok(())
     }
 
-    /// Applies an accepted commit to the local state.
-    fn committed(&self, (proposal, round): (&Proposal, u64), attr: &Attr, source: Source) {
-        let mut state = self.state.lock();
-        if round != self.core.master.backlog.round() {
-            // The late changes repeat these bytes, because they build on the file before them.
-            return;
-        }
+    /// Applies an accepted commit to the local state. A redo commit has predicted attributes.
+    pub(super) fn committed(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        proposal: &Proposal,
+        attr: &Attr,
+        source: Source,
+    ) {
         let mut reported = state.committed.attr.clone();
         state.buffer.overlay(&mut reported);
         let base = state.committed.attr.data_version;
@@ -288,7 +294,10 @@ impl File {
             // Sealed blocks are synced, and the master knows that.
             state.durability.prune(|block| self.core.blocks.has(block));
         }
-        state.committed.update(attr, source.index);
+        match source.deferred {
+            0 => state.committed.update(attr, source.index),
+            number => (state.committed.attr, state.committed.deferred) = (attr.clone(), number),
+        }
         state.base.stamp.committing = None;
         self.set_base(&mut state);
         // A recall may end now, and a repeated write would then replace another client's.
@@ -446,7 +455,12 @@ impl State {
         Next::Propose(self.proposal(&ready, bytes, extents))
     }
 
-    fn proposal(&self, batches: &[&Batch], bytes: CommitBytes, extents: Vec<Extent>) -> Proposal {
+    pub(super) fn proposal(
+        &self,
+        batches: &[&Batch],
+        bytes: CommitBytes,
+        extents: Vec<Extent>,
+    ) -> Proposal {
         let mut blocks: Vec<BlockId> = extents.iter().map(|e| e.block).collect();
         blocks.dedup();
         let mut mtime = batches.iter().map(|b| b.mtime).max();

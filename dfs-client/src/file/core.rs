@@ -9,7 +9,7 @@ use crate::{
     outbox::Observer,
     read::{Fetcher, Habits, Upcoming, Window},
     settings::Settings,
-    write::{Blocks, Buffers, Grants, Room},
+    write::{Blocks, Buffers, Grants, RedoQueue, Room},
 };
 use dfs_host::{board::Board, clock::Clock, journal::Journal};
 use dfs_proto::{
@@ -63,6 +63,7 @@ pub(crate) struct Core {
     pub(crate) cache_holder: Arc<dyn CacheHolder>,
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) blocks: Arc<Blocks>,
+    pub(crate) redo: RedoQueue,
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) grants: Grants,
     /// The dirty-byte budget.
@@ -139,6 +140,7 @@ impl Core {
             cache_holder,
             fetcher: Arc::new(fetcher),
             blocks,
+            redo: RedoQueue::default(),
             buffers: Arc::default(),
             grants: Grants::default(),
             dirty: Room::new(settings.dirty_bytes),

@@ -287,6 +287,7 @@ impl File {
     /// Like [`File::refresh`], and fetches the layout of `part` in the same reply. With concurrent
     /// writers, only a single reply is consistent.
     pub(super) async fn refresh_for(&self, part: FileRange) -> Result<bool, Error> {
+        let _query = self.begin_query().await?;
         let reply = self.core.master.view(self.inode, part).await?;
         let Reply { source, answer, .. } = reply;
         let now = self.core.now();
@@ -305,7 +306,7 @@ impl File {
     }
 
     pub(super) async fn locate(&self, from: u64) -> Result<(), Error> {
-        let inode = self.inode;
+        let (inode, _query) = (self.inode, self.begin_query().await?);
         let Reply { source, answer, .. } =
             ask!(self.core.master, "a file layout", locate(inode, from)).await?;
         // The reply has no attributes. Without a lease, it may describe a later version.

@@ -3,7 +3,7 @@
 //! All handles of an inode share one [`File`]. Reads layer dirty data over in-flight data over
 //! committed data. A mutex, the *lane*, serialises the commits. Other changes follow the earlier ones (D7).
 //!
-//! On the write path, each module calls only later ones: `sync`, `flush`, `commit`, `merge`, `send`, `state`.
+//! On the write path, each module calls only later ones: `sync`, `redo`, `flush`, `commit`, `merge`, `send`, `state`.
 
 pub(crate) mod acquire;
 mod bursts;
@@ -23,8 +23,10 @@ mod open;
 mod past;
 pub(crate) mod predict;
 pub(crate) mod progress;
+mod query;
 mod quota;
 mod range;
+pub(crate) mod redo;
 mod seek;
 mod send;
 mod setattr;

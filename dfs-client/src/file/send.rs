@@ -48,7 +48,7 @@ impl File {
         }
     }
 
-    fn sending(self: &Arc<Self>, number: u64, sync: bool) -> JoinHandle<()> {
+    pub(super) fn sending(self: &Arc<Self>, number: u64, sync: bool) -> JoinHandle<()> {
         let file = self.clone();
         task::spawn_on(&self.core.runtime, async move {
             let mut backoff = Backoff::default();

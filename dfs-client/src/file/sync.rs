@@ -1,4 +1,5 @@
-//! fsync: syncs written data on every live replica, then commits it to the master's synced log.
+//! fsync: syncs written data on every live replica, then commits it to the master's synced log. A redo
+//! commit needs only the first step.
 
 use super::state::{Batch, File, State};
 use crate::{
@@ -14,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 impl File {
     /// Makes all earlier writes durable. Concurrent callers share one sync and one commit.
     pub(crate) async fn fsync(self: &Arc<Self>) -> Result<(), Error> {
-        if self.session().window.unapplied(None).is_some() {
+        if self.session().window.lock().queue.volatile().is_some() {
             match self.core.master.is_distant() {
                 // The bytes travel beside the window, which saves a round trip.
                 true => self.start_sending(self.may_ride()),
@@ -22,7 +23,7 @@ impl File {
                 false => self.defer_synced(),
             }
         }
-        self.core.master.drain_current().await?;
+        self.core.master.drain_volatile().await?;
         let (inodes, mut is_denied) = ([self.inode], self.core.master.is_denied.subscribe());
         let denied = async { is_denied.wait_for(|is_denied| *is_denied).await.is_ok() };
         tokio::select! {
@@ -87,6 +88,9 @@ impl File {
     /// Syncs this client's writes since the open, at least up to write number `wanted`.
     async fn sync_own(self: &Arc<Self>, wanted: u64) -> Result<(), Error> {
         let session = self.session();
+        if !self.is_durable(wanted) {
+            self.try_redo().await;
+        }
         if self.is_durable(wanted) {
             return Ok(());
         }

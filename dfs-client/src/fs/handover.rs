@@ -44,6 +44,7 @@ impl Dfs {
         };
         if let Some(session) = core.master.live_session() {
             session.window.update_leases(|leases| leases.release_all());
+            session.window.end_span();
         }
         core.cache_holder.forget_all(inodes, names).await;
         handover

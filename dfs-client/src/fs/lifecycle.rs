@@ -160,6 +160,8 @@ impl Dfs {
             .filter(|_| flushed.is_err() || self.table.all().iter().any(|file| file.is_unsent()))
         {
             master.interrupt(&session);
+            // No task is left to end the span. The master replays it at the session's end.
+            session.window.set_span(crate::outbox::Span::Closed);
             late::learn_places(core, &self.table);
             resume::collect(core, &self.table, &session, master.backlog.round());
             master.backlog.note_fenced(master.backlog.round());
@@ -188,6 +190,9 @@ impl Dfs {
             dropped.or_else(|error| file.check_lost().map_or(Ok(()), |()| Err(error)))
         });
         let flushed: Result<(), Error> = join_all(flushes).await.into_iter().collect();
+        if let Some(session) = self.core.master.live_session() {
+            session.window.end_span();
+        }
         while self.core.master.drain_current().await.is_err() {}
         self.core
             .master

@@ -14,6 +14,7 @@ use dfs_proto::{
     session::{
         batch::Deferred,
         late::{DEPTH_MAX, Place, Stamp, Step, Writer},
+        redo::{Record, Redo},
     },
     time::Timestamp,
 };
@@ -100,6 +101,14 @@ impl Entry {
         Entry::new(change, time, found.inode, vec![found])
     }
 
+    /// The commit, if a redo block has it. The master then gets it in any case, so it is never a late change.
+    pub(crate) fn redone(&self) -> Option<&Record> {
+        match &self.step.deferred.change {
+            Change::Redo(Redo::Log(record)) => Some(record),
+            _ => None,
+        }
+    }
+
     /// The number of these first entries that one request can take without parting any from its sequel.
     pub(crate) fn count_whole<'a>(entries: impl Iterator<Item = &'a Entry>) -> usize {
         let (mut all, mut whole) = (0, None);
@@ -113,6 +122,9 @@ impl Entry {
 
     /// Writes the entry and its author to the journal.
     pub(super) fn record(&self, journal: &Journal) -> [Recorded; 2] {
+        if self.redone().is_some() {
+            return Default::default();
+        }
         let change = (self.origin, self.step.number);
         let author = self
             .program
@@ -360,7 +372,8 @@ pub(crate) fn modified_by(change: &Change) -> Vec<InodeId> {
         | Change::CloneRange { inode, .. }
         | Change::Lock { inode, .. } => vec![*inode],
         Change::Commit { files, .. } => files.iter().map(|file| file.inode).collect(),
-        Change::MakeUnnamed { .. }
+        Change::Redo(_)
+        | Change::MakeUnnamed { .. }
         | Change::OpenNamed { .. }
         | Change::Close { .. }
         | Change::Allocate { .. }

@@ -24,4 +24,4 @@ pub(crate) use stalled::{Edit, Edits, removal_kind};
 pub(crate) use store::Store;
 pub use store::{SavedChanges, saved_changes};
 pub(crate) use unlocked::Unlocked;
-pub(crate) use window::{Window, WindowState};
+pub(crate) use window::{Span, Window, WindowState};

@@ -15,6 +15,8 @@ const BYTES_MAX: usize = 8 << 20;
 
 /// A batch leaves once it has this age, is full or has these bytes. Each one wakes every daemon.
 const BATCH_AGE: Duration = Duration::from_millis(10);
+/// The age for redo commits alone. They are durable, so only a recall waits for them.
+const REDO_AGE: Duration = Duration::from_millis(40);
 const BATCH_BYTES: usize = BYTES_MAX / 4;
 
 /// The unapplied changes, oldest first. They have consecutive numbers.
@@ -24,6 +26,8 @@ pub(crate) struct Queue {
     bytes: usize,
     /// The number of the newest change.
     last: u64,
+    /// The number of the newest change that no redo block has.
+    last_volatile: u64,
     /// The newest unapplied change of each inode.
     by_inode: HashMap<InodeId, u64>,
     journal: Journal,
@@ -55,16 +59,18 @@ impl Queue {
 
     /// Appends a change. Returns its number, and whether the next batch is now due earlier.
     pub(super) fn push(&mut self, mut entry: Entry, now: Duration) -> (u64, bool) {
-        let had_batch = self.has_batch();
+        let due = self.due(0);
         self.last += 1;
+        if entry.redone().is_none() {
+            self.last_volatile = self.last;
+        }
         self.bytes += entry.bytes();
         entry.step.number = self.last;
         self.records.push_back(entry.record(&self.journal));
         self.by_inode
             .extend(entry.step.inodes().map(|inode| (inode, self.last)));
         self.entries.push_back((now, entry));
-        let is_first = self.entries.len() == 1;
-        (self.last, is_first || self.has_batch() && !had_batch)
+        (self.last, self.due(0) != due)
     }
 
     /// Makes the changes after number `before` share one request.
@@ -90,14 +96,19 @@ impl Queue {
         }
     }
 
+    /// Returns the newest unapplied change that a power cut would lose.
+    pub(crate) fn volatile(&self) -> Option<u64> {
+        (self.last_volatile > self.applied()).then_some(self.last_volatile)
+    }
+
     /// Returns the time at which the next batch is due, if there are changes.
     pub(super) fn due(&self, awaited: u64) -> Option<Duration> {
         let (since, _) = self.entries.front()?;
         let is_urgent = self.has_batch() || awaited > self.applied();
-        Some(if is_urgent {
-            *since
-        } else {
-            *since + BATCH_AGE
+        Some(match self.volatile() {
+            _ if is_urgent => *since,
+            Some(_) => *since + BATCH_AGE,
+            None => *since + REDO_AGE,
         })
     }
 
@@ -139,6 +150,13 @@ impl Queue {
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().map(|(_, entry)| entry)
+    }
+
+    /// The changes that become late ones in an interruption.
+    pub(crate) fn volatile_entries(&self) -> impl Iterator<Item = Entry> {
+        self.entries()
+            .filter(|entry| entry.redone().is_none())
+            .cloned()
     }
 
     /// Takes a number above `floor` for a change that bypasses the empty queue.

@@ -8,6 +8,7 @@ use dfs_proto::{
     attr::Attr,
     change::{Change, Changed},
     id::InodeId,
+    session::redo::Record,
 };
 use parking_lot::{Mutex, MutexGuard};
 use std::{ops::Range, time::Duration};
@@ -15,6 +16,16 @@ use tokio::{
     sync::{Notify, watch},
     time::timeout,
 };
+
+/// Whether the master knows a redo block of the session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Span {
+    Closed,
+    /// The window has each commit that a replay would log, except those of an append in flight.
+    Open,
+    /// A replay may log others, so all that must follow the window also waits for the end (R1).
+    Ending,
+}
 
 /// The state of a window. Lock order: before the file table, files and caches.
 #[derive(Debug)]
@@ -27,6 +38,8 @@ pub(crate) struct WindowState {
     pub(crate) applied_at: u64,
     /// The newest change that a caller waits for.
     awaited: u64,
+    /// The redo commits that an interruption has taken from the queue.
+    interrupted: Vec<Record>,
 }
 
 /// The write-behind window of one session.
@@ -37,6 +50,8 @@ pub(crate) struct Window {
     applied: watch::Sender<u64>,
     /// The last change of the newest batch that has left for the master.
     pub(crate) sent: watch::Sender<u64>,
+    /// Changed under `state`.
+    span: watch::Sender<Span>,
     /// Signals that the next batch may be due earlier.
     due: Notify,
     /// Signals that there are inodes to close.
@@ -56,9 +71,11 @@ impl Window {
                 ids: Some(0..0),
                 applied_at: 0,
                 awaited: 0,
+                interrupted: Vec::new(),
             }),
             applied: watch::Sender::new(last),
             sent: watch::Sender::new(last),
+            span: watch::Sender::new(Span::Closed),
             due: Notify::new(),
             closable: Notify::new(),
 
@@ -104,7 +121,50 @@ impl Window {
 
     /// Returns the newest unapplied change, of all inodes or of the one that a request is `about`.
     pub(crate) fn unapplied(&self, about: Option<InodeId>) -> Option<u64> {
-        self.lock().queue.unapplied(about)
+        let queue = &self.lock().queue;
+        match self.span() {
+            Span::Ending => Some(queue.last()),
+            Span::Open | Span::Closed => queue.unapplied(about),
+        }
+    }
+
+    pub(crate) fn span(&self) -> Span {
+        *self.span.borrow()
+    }
+
+    /// Notes that a `Begin` is about to leave, or that the master is certain to have no span.
+    pub(crate) fn set_span(&self, span: Span) {
+        let mut state = self.lock();
+        state.interrupted.clear();
+        self.span.send_replace(span);
+    }
+
+    /// Has an open span ended.
+    pub(crate) fn end_span(&self) {
+        self.end_span_under(&self.lock());
+    }
+
+    fn end_span_under(&self, _locked: &WindowState) {
+        if self.span() == Span::Open {
+            self.span.send_replace(Span::Ending);
+        }
+    }
+
+    /// Waits until the span is ending, or until it is not.
+    pub(crate) async fn until_ending(&self, is: bool) {
+        // The wait cannot fail, because `self` holds the sender.
+        let _ = self
+            .span
+            .subscribe()
+            .wait_for(|span| (*span == Span::Ending) == is)
+            .await;
+    }
+
+    /// The redo commits that the log may lack, oldest first.
+    pub(crate) fn unlogged(&self) -> Vec<Record> {
+        let state = self.lock();
+        let queued = state.queue.entries().filter_map(Entry::redone);
+        state.interrupted.iter().chain(queued).cloned().collect()
     }
 
     /// Returns the newest unapplied change, if a create in `directory` depends on none except for their order.
@@ -132,6 +192,7 @@ impl Window {
             .subscribe()
             .wait_for(|last| *last >= number)
             .await;
+        self.until_ending(false).await;
     }
 
     /// Waits until a batch is due, and returns it with the number of its last change.
@@ -168,7 +229,12 @@ impl Window {
         void: impl FnOnce(u64),
     ) {
         let mut state = self.lock();
-        backlog.interrupt(origin, state.queue.entries().cloned());
+        backlog.interrupt(origin, state.queue.volatile_entries());
+        if self.span() != Span::Closed {
+            let redone = Vec::from_iter(state.queue.entries().filter_map(Entry::redone).cloned());
+            state.interrupted.extend(redone);
+            self.end_span_under(&state);
+        }
         let last = state.queue.last();
         state.queue.remove(last);
         state.leases.release_all();

@@ -70,6 +70,8 @@ pub(super) async fn answer(
 /// them.
 pub(super) async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)) {
     core.blocks.probe_chains();
+    // The new leader may come from a recovery, and would then not replay this span.
+    session.window.end_span();
     window::release(session, None).await;
     let mut files = table.all();
     files.iter().for_each(|file| file.claim_is_over());
@@ -77,7 +79,10 @@ pub(super) async fn commit_all(core: &Core, table: &Table, (session, last): (&Se
     files.retain(|file| !file.has_only_pages());
     // Under tokio's budget, each poll of all files would advance only 128 of them.
     unconstrained(join_all(files.iter().map(|file| file.commit_for_recall()))).await;
-    core.master.committed(session, last).await;
+    // The waits above also return at the session's end, when the log may still lack its redo commits.
+    if !session.ended.is_cancelled() {
+        core.master.committed(session, last).await;
+    }
 }
 
 /// Names the contended files that this client executes, because a writer may be asking.
@@ -128,6 +133,7 @@ async fn give_up(
     for event in events {
         match event {
             Event::Roster(roster) => core.minions.learn(roster),
+            Event::SealSoon(block) if core.redo.retire(block) => {}
             Event::SealSoon(block) => core.blocks.seal_soon(block),
             Event::Recall(recall) => recalls.push(recall),
             Event::Share(inode, lease) => shares.push((inode, lease)),

@@ -58,6 +58,8 @@ pub(super) async fn fence(core: &Core, table: &Table, session: &Session) {
             .await;
         let round = backlog.round();
         learn_places(core, table);
+        // The stamps of the late changes count the redo commits.
+        session.window.until_ending(false).await;
         if !backlog.unsent().entries.is_empty() || table.all().iter().any(|file| file.is_unsent()) {
             report(core, session, OutboxChange::Pin).await;
         }

@@ -65,7 +65,7 @@ impl Saver {
             || master.backlog.is_interrupted()
             || master.lease.ends_by(now)
         {
-            unsent.entries.extend(queue.entries().cloned());
+            unsent.entries.extend(queue.volatile_entries());
             for (mut entry, number) in self
                 .table
                 .all()

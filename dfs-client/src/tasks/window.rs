@@ -70,6 +70,7 @@ pub(crate) async fn limit_recall(core: &Core, session: &Session) {
 /// Answers a `Drain`. Returns when the window is sent, or the master knows that it is not.
 pub(crate) async fn drain(core: &Core, session: &Session, release: bool) {
     let window = &session.window;
+    window.end_span();
     if release {
         window.update_leases(|leases| leases.release_all());
     }
@@ -181,6 +182,10 @@ async fn send_round(
             backoff.pause(core, error.to_string()).await;
         };
         let index = reply.source.index;
+        if batch.iter().any(|entry| entry.redone().is_some()) {
+            // Only a group of masters has spans, and it syncs each change.
+            core.master.note_log_synced(index);
+        }
         settle(core, table, (&batch, last), reply, stored);
         session.window.note_applied(last, index);
     }

@@ -15,7 +15,7 @@ use dfs_proto::{
     payload::Payload,
     service::{Append, Appended},
 };
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, try_join_all};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::sleep};
@@ -153,7 +153,7 @@ impl OpenBlock {
         self.progress.lock().next
     }
 
-    /// Appends a load at its reserved offset.
+    /// Appends a load at its reserved offset. The head of the chain forwards it, unless it `is_direct`.
     pub(crate) async fn append(
         &self,
         minions: &Minions,
@@ -187,7 +187,10 @@ impl OpenBlock {
             if self.broke.is_cancelled() {
                 return Err(None);
             }
-            let appended = minions.append(*head, (append, reserved.turn), wait).await;
+            let appended = match load.is_direct {
+                true => append_each(minions, chain, append, wait).await,
+                false => minions.append(*head, (append, reserved.turn), wait).await,
+            };
             appended.map_err(Some)
         };
         let outcome = tokio::select! {
@@ -348,6 +351,27 @@ impl OpenBlock {
         let all_reported = progress.closed.is_some_and(|end| end <= progress.reported);
         all_reported && progress.in_flight == 0 && progress.sealing
     }
+}
+
+/// Sends an append to all replicas at once, and returns the lengths that all have reached.
+async fn append_each(
+    minions: &Minions,
+    replicas: &[MinionId],
+    mut append: Append,
+    wait: Duration,
+) -> Result<Appended, MinionFailure> {
+    append.chain.clear();
+    // The head is often on this machine, and would take the processor before the others have their copies.
+    let each = replicas
+        .iter()
+        .rev()
+        .map(|minion| minions.append(*minion, (append.clone(), ()), wait));
+    let all = try_join_all(each).await?.into_iter();
+    let least = all.reduce(|one, other| Appended {
+        length: one.length.min(other.length),
+        synced: one.synced.min(other.synced),
+    });
+    Ok(least.expect("the chain has a head"))
 }
 
 /// Counts an append as in flight until dropped.

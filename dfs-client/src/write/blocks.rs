@@ -310,15 +310,7 @@ impl Blocks {
         (owner, bytes): (Owner, u32),
     ) -> Option<(Arc<OpenBlock>, Reserved)> {
         let block = share.block.lock().clone()?;
-        let doubted = |m: &MinionId| !block.risky.contains(m) && self.minions.is_doubted(*m);
-        if block.session.id != session.id || block.place.replicas.iter().any(doubted) {
-            block.close();
-        }
-        if block.is_short() && self.minions.sound() > block.sound {
-            // The block was allocated while minions were down. One more failure would prevent
-            // syncing it.
-            block.retire();
-        }
+        self.review(&block, session);
         if block.policy != owner.policy {
             block.retire();
         }
@@ -337,6 +329,19 @@ impl Blocks {
             self.allocate_ahead(session.clone(), owner);
         }
         Some((block, reserved))
+    }
+
+    /// Stops the appends to a block that has the wrong minions or an earlier session.
+    pub(super) fn review(&self, block: &OpenBlock, session: &Session) {
+        let doubted = |m: &MinionId| !block.risky.contains(m) && self.minions.is_doubted(*m);
+        if block.session.id != session.id || block.place.replicas.iter().any(doubted) {
+            block.close();
+        }
+        if block.is_short() && self.minions.sound() > block.sound {
+            // The block was allocated while minions were down. One more failure would prevent
+            // syncing it.
+            block.retire();
+        }
     }
 
     fn has_spare(&self, policy: Option<Copies>) -> bool {
@@ -364,7 +369,7 @@ impl Blocks {
         });
     }
 
-    async fn allocate(
+    pub(super) async fn allocate(
         &self,
         session: &Arc<Session>,
         owner: Owner,

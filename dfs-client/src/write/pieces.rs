@@ -6,13 +6,15 @@ use dfs_proto::{
     checksum::Crc32c,
     extent::{Extent, PIECE_BYTES},
     id::{BlockId, InodeId},
+    session::redo::mark,
+    time::Timestamp,
 };
 
 /// Maximum payload bytes per append.
 pub(crate) const APPEND_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum pieces per append.
-const APPEND_PIECES_MAX: usize = 512;
+pub(crate) const APPEND_PIECES_MAX: usize = 512;
 
 /// Contiguous bytes of a file: its inode, the offset in it, and the bytes.
 pub(crate) type Segment = (InodeId, u64, Bytes);
@@ -26,6 +28,10 @@ pub(crate) struct Load {
     pub(crate) bytes: u32,
     /// The checksum of each piece; computed once, however often the load is sent.
     crcs: Vec<Crc32c>,
+    /// For redo commits: the time of each file's commit.
+    pub(crate) times: Vec<(InodeId, Timestamp)>,
+    /// The client sends it to each replica. It must then be the only append in flight to its block.
+    pub(crate) is_direct: bool,
 }
 
 /// Splits segments into loads of at most [`APPEND_BYTES_MAX`] and [`APPEND_PIECES_MAX`].
@@ -43,6 +49,8 @@ pub(crate) fn loads(segments: impl IntoIterator<Item = Segment>) -> Vec<Load> {
                 segments: Vec::new(),
                 bytes: 0,
                 crcs: Vec::new(),
+                times: Vec::new(),
+                is_direct: false,
             });
         }
         let load = loads.last_mut().expect("there is one");
@@ -93,6 +101,12 @@ impl Load {
                 });
                 at += len;
                 file_offset += u64::from(len);
+            }
+        }
+        let commits = pieces.chunk_by_mut(|one, next| one.inode == next.inode);
+        for (commit, (_, mtime)) in commits.zip(&self.times) {
+            for (piece, left) in commit.iter_mut().rev().zip(0..) {
+                piece.sequence = mark(*mtime, left == 0).expect("the file has checked its time");
             }
         }
         (pieces, extents)

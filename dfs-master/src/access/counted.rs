@@ -73,7 +73,7 @@ fn verb(change: &Change) -> Verb {
         Change::Open { .. } | Change::OpenNamed { .. } => Verb::Open,
         Change::Close { .. } => Verb::Close,
         Change::Allocate { .. } => Verb::Allocate,
-        Change::Commit { .. } => Verb::Commit,
+        Change::Commit { .. } | Change::Redo(_) => Verb::Commit,
         Change::Seal { .. } => Verb::Seal,
         Change::Fallocate { .. } => Verb::Fallocate,
         Change::CloneRange { .. } => Verb::CloneRange,

@@ -11,7 +11,7 @@ use crate::{
     repair::{
         Fragmentation, Gathering, Sealing, advance_compactions, advance_copies,
         cold::{Choice, advance_conversions},
-        collect_garbage, survey,
+        collect_garbage, replay, survey,
     },
     sessions::{Silences, Untracked, expire, sweep_leases},
     snapshots::{Evictor, Schedule},
@@ -19,7 +19,7 @@ use crate::{
     trust::renewal,
 };
 use dfs_proto::error::FsError;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
@@ -67,7 +67,8 @@ type Note<'a> = &'a mut (dyn FnMut(&'static str, Result<(), FsError>) + Send);
 /// Ticks until `shutdown`.
 pub async fn run(leader: Arc<Leader>, shutdown: CancellationToken) {
     let lanes = LANES.map(|lane| run_lane(&leader, lane, &shutdown));
-    shutdown.run_until_cancelled(join_all(lanes)).await;
+    let all = join(join_all(lanes), replay::run(&leader.repair));
+    shutdown.run_until_cancelled(all).await;
 }
 
 async fn run_lane(leader: &Leader, lane: Lane, shutdown: &CancellationToken) {

@@ -88,6 +88,7 @@ impl Leader {
         if let Some(reply) = self.answer_synced(session, &change)? {
             return Ok(reply);
         }
+        let _span = self.prepare_span(ticket, &change).await?;
         let _pinned = footprint.read_lease.map(|file| self.sessions.pin([file]));
         let attempt = self.sessions.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);

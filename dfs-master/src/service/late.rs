@@ -33,6 +33,10 @@ impl Leader {
     ) -> Result<Option<SetAside>, FsError> {
         self.standby.check_confirmed(&Change::Sync)?;
         self.check_reserve()?;
+        if late.origin != session {
+            // The stamps of these changes count the origin's redo commits.
+            drop(self.sessions.replayed_soon(late.origin).await?);
+        }
         let is_ordered = late
             .steps
             .is_sorted_by(|one, next| one.number < next.number);

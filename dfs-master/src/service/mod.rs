@@ -16,6 +16,7 @@ mod master;
 mod overview;
 mod past;
 mod preload;
+mod redo;
 mod survey;
 pub(crate) mod verdict;
 mod watch;

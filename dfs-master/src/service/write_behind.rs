@@ -18,6 +18,7 @@ use dfs_proto::{
     session::{
         OutboxChange,
         batch::{BATCH_CHANGES_MAX, Deferred},
+        redo::Redo,
     },
 };
 use std::{sync::Arc, time::Duration};
@@ -173,10 +174,14 @@ impl Leader {
             .try_for_each(|deferred| self.standby.check_confirmed(&deferred.change))?;
         self.check_reserve()?;
         for deferred in changes {
-            if let Change::Commit { files, .. } = &deferred.change {
-                files
+            match &deferred.change {
+                Change::Commit { files, .. } => files
                     .iter()
-                    .try_for_each(|file| self.space.note_commit(file.inode, &file.bytes))?;
+                    .try_for_each(|file| self.space.note_commit(file.inode, &file.bytes))?,
+                Change::Redo(Redo::Log(record)) => {
+                    self.space.note_stored(record.inode, &record.extents)?
+                }
+                _ => {}
             }
         }
         let ids = self.reader.session(session)?.and_then(|row| row.ids);

@@ -150,15 +150,20 @@ impl Sessions {
         )))
     }
 
-    /// Drains the `chosen` ones of the sessions that defer changes.
+    /// Drains the `chosen` ones of the sessions that defer changes or have a redo block.
     async fn drain(
         &self,
         chosen: impl Fn(SessionId, &SessionRow) -> bool,
         release: bool,
     ) -> Result<Undrained, FsError> {
         let mut rows = self.reader.sessions(SessionId(0), usize::MAX)?;
-        rows.retain(|(session, row)| row.ids.is_some() && chosen(*session, row));
-        Ok(self.ask_all(&rows, &Event::Drain { release }).await)
+        rows.retain(|(session, row)| chosen(*session, row));
+        let is_chosen = |session| rows.iter().any(|(one, _)| *one == session);
+        let (_, stuck) = self.end_spans(is_chosen).await?;
+        rows.retain(|(session, row)| row.ids.is_some() && !stuck.contains(session));
+        let mut undrained = self.ask_all(&rows, &Event::Drain { release }).await;
+        undrained.stalled.extend(stuck);
+        Ok(undrained)
     }
 
     async fn ask_all(&self, rows: &[(SessionId, SessionRow)], event: &Event) -> Undrained {

@@ -55,6 +55,10 @@ pub(crate) async fn expire(
             let table = table.lock();
             (table.is_ending(session), table.silence(session, now))
         };
+        // The other deadlines must not wait for a minion.
+        if sessions.lacks_replay(session)? {
+            continue;
+        }
         if !is_ending {
             if silence > Some(sessions.timing().lease_expiry()) && sessions.lapse(session).await? {
                 continue;
@@ -75,7 +79,7 @@ pub(crate) async fn expire(
     for (session, row) in rows.iter().filter(|(id, _)| dormant.contains(id)) {
         let silence = silences.total(sessions, (*session, row), now).await?;
         // The session may have resumed meanwhile.
-        if !table.lock().is_dormant(*session, now) {
+        if !table.lock().is_dormant(*session, now) || sessions.lacks_replay(*session)? {
             continue;
         }
         let why = if silence > DORMANT_MAX {

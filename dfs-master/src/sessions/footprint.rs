@@ -6,6 +6,7 @@ use dfs_proto::{
     change::{Change, FileCommit, Make, RangeMode},
     id::InodeId,
     name::Name,
+    session::redo::Redo,
 };
 
 /// A name in a directory.
@@ -135,10 +136,11 @@ pub(crate) fn footprint(change: &Change) -> Footprint<'_> {
         | Change::ResetPart { .. }
         | Change::Outbox(_)
         | Change::OpenNamed { .. }
+        | Change::Redo(Redo::Log(_) | Redo::End(_))
         | Change::LeaseIds => none.on_full_disk(Accepted),
         // A stale atime may stay cached. Otherwise each read would recall the file's attributes
         // from all other sessions.
-        Change::Access { .. } => none,
+        Change::Access { .. } | Change::Redo(Redo::Begin { .. }) => none,
     }
 }
 

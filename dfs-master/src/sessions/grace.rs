@@ -279,10 +279,19 @@ impl Sessions {
     }
 
     /// Like [`Sessions::unconfirmed`]. After the grace period, returns the sessions whose commits still
-    /// make progress: a slow link must not hide their writes.
+    /// make progress, because a slow link must not hide their writes, and those that await a replay (R3).
     pub(crate) fn unflushed(&self) -> Unconfirmed {
         let mut unconfirmed = self.unconfirmed();
         if unconfirmed.count.commit > 0 {
+            let uncommitted = self.table.lock().are_uncommitted();
+            for session in uncommitted {
+                if !unconfirmed.sessions.contains(&session)
+                    && self.lacks_replay(session) != Ok(false)
+                {
+                    unconfirmed.sessions.push(session);
+                    unconfirmed.left = super::redo::POLL_INTERVAL;
+                }
+            }
             let (now, table, reports) = (self.now(), self.table.lock(), self.flushes.lock());
             for (session, at) in &reports.inherited {
                 if now < *at + self.timing().lease

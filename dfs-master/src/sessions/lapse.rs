@@ -32,6 +32,7 @@ impl Sessions {
 
     /// Returns false for a session without an outbox, which cannot lapse.
     pub(super) async fn lapse(&self, session: SessionId) -> Result<bool, FsError> {
+        let _replayed = self.replayed(session).await?;
         let row = self.reader.view_tables().row::<OutboxRow>(session)?;
         let Some(row) = row.filter(|row| row.ended.is_none()) else {
             return Ok(false);
@@ -62,6 +63,7 @@ impl Sessions {
         if !outbox::can_lose_locks(&self.reader.view_tables(), session)? {
             return Ok(false);
         }
+        let _replayed = self.replayed(session).await?;
         tracing::info!(%session, %file, "a silent session loses its locks on a contested file");
         self.table.lock().note_lapse(session);
         self.act(Act::Late(session, LateChange::TakeLocks(file)))
@@ -139,6 +141,8 @@ impl Sessions {
         tracing::info!(%session, "session did not answer a write lease recall: fenced");
         if let Err(error) = self.end_session(session).await {
             tracing::warn!(%session, "session could not be fenced: {error}");
+            // The caller tries again, and must not spin beside a stuck replay.
+            drop(self.replayed(session).await);
         }
     }
 }

@@ -23,8 +23,13 @@ use dfs_proto::{
     id::{BlockId, InodeId, SessionId},
 };
 use parking_lot::Mutex;
-use std::{collections::HashMap, ops::ControlFlow, sync::Arc, time::Duration};
-use tokio::sync::{Notify, broadcast, watch};
+use std::{
+    collections::{BTreeMap, HashMap},
+    ops::ControlFlow,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use tokio::sync::{Notify, RwLock, broadcast, watch};
 
 /// The reports of running programs that a question can miss while it waits. Each answers one question of one holder.
 const REPORTS_MAX: usize = 4096;
@@ -36,6 +41,19 @@ pub(crate) struct FlushReports {
     pub(super) stalled: HashMap<SessionId, Duration>,
     /// When each inherited session reported progress with its commits.
     pub(super) inherited: HashMap<SessionId, Duration>,
+}
+
+/// The leader's state about redo blocks.
+#[derive(Debug, Default)]
+pub(crate) struct Spans {
+    /// The paused sessions. `None` stands for all.
+    pub(super) pauses: Mutex<Vec<(Option<SessionId>, Weak<()>)>>,
+    /// Held shared from the admission of a `Begin` until its outcome.
+    pub(super) beginning: RwLock<()>,
+    /// The sessions whose replay is wanted, and since when.
+    pub(super) wanted: Mutex<BTreeMap<SessionId, Duration>>,
+    /// Signals a new entry in `wanted`.
+    pub(crate) asked: Notify,
 }
 
 /// The live sessions, with everything that they hold or wait for.
@@ -70,6 +88,7 @@ pub struct Sessions {
     pub rule_changes: Arc<()>,
     /// Held while a session's dormancy is logged, so that the log and the table agree on the order.
     pub dormancy: tokio::sync::Mutex<()>,
+    pub(crate) spans: Spans,
 }
 
 derefs_to_leadership!(Sessions);
@@ -124,6 +143,7 @@ impl Sessions {
             wait_queues: Mutex::default(),
             rule_changes: Arc::default(),
             dormancy: tokio::sync::Mutex::default(),
+            spans: Spans::default(),
         })
     }
 
@@ -143,6 +163,8 @@ impl Sessions {
     /// is applied, because the next leader would otherwise accept its deferred changes (M7).
     pub async fn end_session(&self, session: SessionId) -> Result<(), FsError> {
         self.table.lock().begin_end(session);
+        // After an error the session stays refused, and a later tick ends it.
+        let _replayed = self.replayed_soon(session).await?;
         let ended = self.act(Act::EndSession { session }).await.map(drop);
         self.table.lock().end(session);
         self.wait_queues.lock().end(session);

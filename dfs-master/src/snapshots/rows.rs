@@ -6,6 +6,7 @@ use dfs_host::report::evicted;
 use dfs_meta::{
     command::{Act, HistoryChange},
     history::{
+        pins::PinChange,
         retention::{LOW_PERCENT, PAUSE_PERCENT},
         space::{SpaceChange, path_of},
     },
@@ -17,12 +18,27 @@ use dfs_meta::{
 use dfs_proto::{
     error::FsError,
     id::InodeId,
+    service::OffsiteChange,
     service::{Actor, Eviction, EvictionCause, SnapshotSpace, Snapshots},
 };
 
 impl SnapshotState {
     /// Logs a change of the history.
     pub async fn change_history(&self, change: HistoryChange) -> Result<(), FsError> {
+        let takes_snapshot = matches!(
+            change,
+            HistoryChange::Snapshot
+                | HistoryChange::Pin(
+                    PinChange::Name(_)
+                        | PinChange::Clone(Some((_, true)))
+                        | PinChange::Offsite(OffsiteChange::Begin(..))
+                )
+        );
+        // The log lags behind each redo block by another time, and a snapshot must be of one moment (R2).
+        let _pause = match takes_snapshot {
+            true => Some(self.sessions.end_spans(|_| true).await?),
+            false => None,
+        };
         self.act(Act::History(change)).await.map(drop)
     }
 

@@ -14,6 +14,7 @@ use dfs_meta::{
 use dfs_proto::{
     change::{Change, Changed, CommitBytes, FileCommit, Ticket},
     error::FsError,
+    extent::Extent,
     extent::FileRange,
     id::{DiskId, InodeId, SessionId},
     minion::DiskState,
@@ -261,13 +262,19 @@ impl SpaceState {
 
     /// Records bytes that are about to be committed, until the minions report them.
     pub(crate) fn note_commit(&self, inode: InodeId, bytes: &CommitBytes) -> Result<(), FsError> {
-        if let CommitBytes::Extents { extents, .. } = bytes {
-            let copies = u64::from(self.minions.copies(self.reader.policy(inode)?).wanted);
-            let bytes: u64 = extents.iter().map(|extent| u64::from(extent.len)).sum();
-            // A heartbeat carries the measurement that the one before it started.
-            let reported = self.now() + self.host.settings.beat_every * 2;
-            self.grants.lock().committed(bytes * copies, reported);
+        match bytes {
+            CommitBytes::Extents { extents, .. } => self.note_stored(inode, extents),
+            CommitBytes::Inline { .. } => Ok(()),
         }
+    }
+
+    /// Like [`SpaceState::note_commit`], for bytes on minions.
+    pub(crate) fn note_stored(&self, inode: InodeId, extents: &[Extent]) -> Result<(), FsError> {
+        let copies = u64::from(self.minions.copies(self.reader.policy(inode)?).wanted);
+        let bytes: u64 = extents.iter().map(|extent| u64::from(extent.len)).sum();
+        // A heartbeat carries the measurement that the one before it started.
+        let reported = self.now() + self.host.settings.beat_every * 2;
+        self.grants.lock().committed(bytes * copies, reported);
         Ok(())
     }
 

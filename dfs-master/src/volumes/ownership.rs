@@ -150,11 +150,13 @@ async fn claim(
     // Writes that other mounts have acknowledged arrive first. No new ones are deferred meanwhile.
     let no_new_leases = sessions.rule_changes.clone();
     sessions.share_quota(session, volume).await?;
+    let mut replayed = Vec::new();
     for one in &lapsing {
+        replayed.push(sessions.replayed_soon(*one).await?);
         sessions.table.lock().note_lapse(*one);
     }
     leader.act(Act::Volume(volume, change)).await?;
-    drop(no_new_leases);
+    drop((no_new_leases, replayed));
     // An owner that answers has dropped its caches afterwards. A silent one no longer uses them.
     any_answers(leader, &lapsing, volume).await;
     sessions.share_quota(session, volume).await

@@ -2,6 +2,7 @@
 
 use crate::{
     blocks::{collect_garbage, cut, space, uses},
+    namespace::outbox,
     tables::{
         key::{Key, all},
         rows::{BlockRow, BlockState, ReplicaHealth, UseId, WritingRow},
@@ -151,6 +152,7 @@ fn seal_at(
     row: BlockRow,
     length: u32,
 ) -> Result<(), FsError> {
+    outbox::require_replayed(txn, row.session, Some(block))?;
     let row = BlockRow {
         state: BlockState::Sealed(length),
         synced: row.synced.min(length),

@@ -49,6 +49,7 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Retained(_) => row::<crate::tables::rows::RetainedRow>(key, value),
         Key::Outbox(_) => row::<crate::tables::rows::OutboxRow>(key, value),
         Key::LostLocks(_) => row::<crate::tables::rows::LostLocksRow>(key, value),
+        Key::Redo(_) => row::<crate::tables::rows::RedoRow>(key, value),
         Key::Abandoned(_) => row::<AbandonedRow>(key, value),
         Key::Session(_) => row::<SessionRow>(key, value),
         Key::Open { .. } => row::<OpenRow>(key, value),

@@ -5,7 +5,7 @@ use crate::{
     blocks::commit,
     command::{Act, Grant, LateChange, Outcome},
     namespace::{directory, open, outbox, session},
-    operate::{batch, lapse, operate},
+    operate::{batch, lapse, operate, redo},
     tables::{
         rows::{OpenRow, OutboxRow, SessionRow},
         txn::{Rows, Txn},
@@ -63,6 +63,7 @@ fn at_once(
     let late = match change {
         LateChange::Lapse => return lapse::begin(txn, now, session),
         LateChange::TakeLocks(file) => return lapse::take_locks(txn, now, session, *file),
+        LateChange::Replay(block, all) => return redo::replay(txn, now, (session, *block), all),
         _ if !session::is_alive(txn, session)? => return Err(FsError::SessionEnded(session)),
         LateChange::Apply(late) => &**late,
         LateChange::SetAside(delivery) => &delivery.late,

@@ -3,11 +3,12 @@
 use crate::tables::{
     damage::Damage,
     key::{Key, all},
-    rows::{LostLocksRow, OutboxRow},
+    rows::{LostLocksRow, OutboxRow, RedoRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{
-    id::{InodeId, SessionId},
+    error::FsError,
+    id::{BlockId, InodeId, SessionId},
     time::Timestamp,
 };
 use dfs_trust::IdentityId;
@@ -45,6 +46,24 @@ pub fn is_lapsed(read: &impl Rows, session: SessionId) -> Result<bool, Damage> {
     Ok(read
         .row::<OutboxRow>(session)?
         .is_some_and(|row| row.is_lapsed))
+}
+
+/// Fails while a session has a redo block, or only while that is `block`. The leader replays it before such
+/// a command, so this refusal shows a path that it has missed (R3, R5).
+pub fn require_replayed(
+    read: &impl Rows,
+    session: SessionId,
+    block: Option<BlockId>,
+) -> Result<(), FsError> {
+    match read.row::<RedoRow>(session)? {
+        Some(row) if block.is_none_or(|block| block == row.block) => {
+            Err(FsError::Invalid(format!(
+                "block {} may have commits of session {session} that the log lacks",
+                row.block
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Whether a session can continue after the loss of another file's locks.

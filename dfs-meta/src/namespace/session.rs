@@ -131,6 +131,7 @@ pub fn restore_locks(
 
 /// Passes a session to another process, after [`restore_locks`].
 pub fn reset(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
+    super::outbox::require_replayed(txn, session, None)?;
     replace_ids(txn, session, None)?;
     seal::by_end_of_session(txn, now, session)?;
     let mut last = None;
@@ -156,6 +157,7 @@ pub fn end(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), 
     if row.ended {
         return Ok(());
     }
+    super::outbox::require_replayed(txn, session, None)?;
     row.ended = true;
     txn.put(session, &row);
     super::outbox::end(txn, now, session, row.owner)?;

@@ -18,10 +18,13 @@ use dfs_proto::{
     change::{Change, Changed},
     error::FsError,
     id::SessionId,
-    session::batch::Deferred,
+    session::{batch::Deferred, redo::Redo},
     time::Timestamp,
 };
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 /// How far a change's time may lie before and after the master's. A batch may have waited for long.
 const EARLY_MAX_NS: i128 = 600_000_000_000;
@@ -36,15 +39,22 @@ pub fn apply(
     changes: &[Deferred],
 ) -> Result<Changed, FsError> {
     let mut ids = session::replace_ids(txn, session, None)?;
-    let mut modified = BTreeMap::new();
+    let (mut modified, mut checked) = (BTreeMap::new(), BTreeSet::new());
     let (earliest, latest) = (now.as_nanos() - EARLY_MAX_NS, now.as_nanos() + LATE_MAX_NS);
     for deferred in changes {
-        let grant = admit(deferred, ids.as_mut())?;
+        // Its span has admitted the file, which needs only an ordinary write lease.
+        let is_redo = matches!(deferred.change, Change::Redo(Redo::Log(_)));
+        let grant = match is_redo {
+            true => Grant::Nothing,
+            false => admit(deferred, ids.as_mut())?,
+        };
         // The kernel already has this time. Another one would make git treat the file as changed.
         let time = Timestamp::from_nanos(deferred.time.as_nanos().clamp(earliest, latest));
         for attr in operate(txn, time, session, &deferred.change, &grant)?.attrs() {
             let inode = attr.inode;
-            if modified.insert(inode, attr.clone()).is_none()
+            modified.insert(inode, attr.clone());
+            if !is_redo
+                && checked.insert(inode)
                 && !txn
                     .row::<OpenRow>((session, inode))?
                     .is_some_and(|open| open.deferring)

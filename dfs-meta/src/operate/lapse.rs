@@ -14,12 +14,13 @@ use dfs_proto::change::{Change, Changed, Ticket};
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
-    session::late::OutboxChange,
+    session::{late::OutboxChange, redo::Redo},
     time::Timestamp,
 };
 
 /// Refuses the session's changes from now on. Ignores a session without an outbox.
 pub fn begin(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
+    outbox::require_replayed(txn, session, None)?;
     outbox::edit(txn, session, |row| row.is_lapsed = true)?;
     pin(txn, now, session)
 }
@@ -67,6 +68,7 @@ pub fn admit(txn: &mut Txn<'_>, ticket: Ticket, change: &Change) -> Result<(), F
         // The note must not cover the losses of a later lapse.
         Outbox(OutboxChange::NoteLostLocks) => check(txn, ticket),
         Commit { files, .. } if files.is_empty() => Ok(()),
+        Change::Redo(Redo::End(_)) => Ok(()),
         Access { .. }
         | Allocate { .. }
         | Close { .. }
@@ -106,7 +108,10 @@ pub(super) fn report(
         OutboxChange::Sent(last) if last <= row.delivered => return Err(FsError::Lapsed),
         OutboxChange::Sent(last) => row.delivered = last,
         OutboxChange::Pin => pin(txn, now, session)?,
-        OutboxChange::Resume => row.is_lapsed = false,
+        OutboxChange::Resume => {
+            outbox::require_replayed(txn, session, None)?;
+            row.is_lapsed = false;
+        }
         OutboxChange::Unpin(_) if row.is_lapsed => {}
         OutboxChange::Unpin(origin) => late_pins::remove(txn, origin)?,
     }

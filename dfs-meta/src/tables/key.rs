@@ -114,6 +114,8 @@ pub enum Key<'a> {
     Outbox(SessionId),
     /// `k session`: the files whose locks a session has lost.
     LostLocks(SessionId),
+    /// `d session`: the redo block of a session.
+    Redo(SessionId),
     /// `e number`: an entry of the event log.
     Event(u64),
     /// `O session inode`: an inode that a session holds open.
@@ -381,6 +383,7 @@ impl Key<'_> {
             Key::Abandoned(session) => of(b'a').u64(session.0),
             Key::Outbox(session) => of(b'o').u64(session.0),
             Key::LostLocks(session) => of(b'k').u64(session.0),
+            Key::Redo(session) => of(b'd').u64(session.0),
             Key::Session(session) => of(b'S').u64(session.0),
             Key::Open { session, inode } => of(b'O').u64(session.0).u64(inode.0),
             Key::Lock {
@@ -449,6 +452,7 @@ impl Key<'_> {
             b'a' => parts.u64().map(|id| Key::Abandoned(SessionId(id))),
             b'o' => parts.u64().map(|id| Key::Outbox(SessionId(id))),
             b'k' => parts.u64().map(|id| Key::LostLocks(SessionId(id))),
+            b'd' => parts.u64().map(|id| Key::Redo(SessionId(id))),
             b'S' => parts.u64().map(|session| Key::Session(SessionId(session))),
             b'O' => parts.pair().map(|(session, inode)| Key::Open {
                 session: SessionId(session),

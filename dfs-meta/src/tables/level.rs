@@ -24,7 +24,7 @@ impl Level {
     pub const CLOSED_XATTRS: Level = Level(15);
     /// The level of the previous release. A leader raises an older one to it before it serves.
     pub const PREVIOUS: Level = Level(14);
-    /// The level of this build. It also has the owners of volumes, and renames of unnamed files.
+    /// The level of this build. It also has the owners of volumes, renames of unnamed files, and redo blocks.
     pub const LATEST: Level = Level(15);
 }
 

@@ -17,7 +17,10 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     mount::PURPOSE,
-    session::late::{DEPTH_MAX, Late},
+    session::{
+        late::{DEPTH_MAX, Late},
+        redo::Redo,
+    },
     volume::{Standing, Tenure},
 };
 use std::collections::BTreeMap;
@@ -182,6 +185,11 @@ fn needs(change: &Change) -> Vec<(InodeId, Need)> {
         | Change::Fallocate { inode, .. } => vec![(*inode, Write)],
         Change::CloneRange { source, inode, .. } => vec![(*source, Read), (*inode, Write)],
         Change::Commit { files, .. } => files.iter().map(|file| (file.inode, Write)).collect(),
+        Change::Redo(Redo::Begin { files, .. }) => {
+            files.iter().map(|file| (*file, Write)).collect()
+        }
+        // These commits are acknowledged. A claim returns only when the log has them.
+        Change::Redo(_) => Vec::new(),
         // These change no file. Readers may advance access times, and any session may release its holdings.
         Change::Access { .. }
         | Change::Allocate { .. }

@@ -138,6 +138,7 @@ impl<S> Guarded<S> {
             | Call::ReadStandby { .. }
             | Call::Summon { .. }
             | Call::Gaps { .. }
+            | Call::Fence { .. }
             | Call::Master { .. }
             | Call::Lineage { .. } => {}
         }

@@ -213,4 +213,8 @@ pub trait Minion {
         ranges: Vec<(u32, u32)>,
         reads: bool,
     ) -> Result<Vec<bool>, BlockError>;
+
+    /// Refuses all further appends to a redo block, syncs it, and lists its verified pieces from offset
+    /// `from` on. A minion that is_previous lacks this call.
+    async fn fence(block: BlockId, from: u32) -> Result<Vec<Piece>, BlockError>;
 }

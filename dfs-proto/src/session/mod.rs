@@ -5,6 +5,7 @@ pub mod batch;
 pub mod distance;
 pub mod late;
 pub mod locks;
+pub mod redo;
 pub mod space;
 pub mod watch;
 

@@ -125,6 +125,14 @@ impl File {
     /// Commits all writes. The master lets that wait for no other client while it recalls this file (L3).
     pub(crate) async fn commit_for_recall(self: &Arc<Self>) {
         self.commit_all().await;
+        // A redo commit may have been in flight when the recall took the window.
+        let session = self.session();
+        if let Some(last) = session.window.unapplied(Some(self.inode)) {
+            session
+                .ended
+                .run_until_cancelled(session.window.applied(last))
+                .await;
+        }
         let state = &mut *self.state.lock();
         if !self.is_late(state) {
             state.buffered.release();

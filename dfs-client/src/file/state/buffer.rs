@@ -196,6 +196,19 @@ impl WriteBuffer {
         self.dirty.bytes()
     }
 
+    pub(crate) fn dirty_segments(&self) -> usize {
+        self.dirty.segments()
+    }
+
+    pub(crate) fn dirty_mtime(&self) -> Timestamp {
+        self.dirty_mtime
+    }
+
+    /// Whether the dirty data clears the set-id bits.
+    pub(crate) fn kills_privileges(&self) -> bool {
+        self.kill_privileges
+    }
+
     fn in_flight(&self) -> u64 {
         self.batches.iter().map(|b| b.bytes).sum()
     }

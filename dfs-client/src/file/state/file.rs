@@ -10,6 +10,7 @@ use super::{
     open_row::OpenRow,
     origins::Origins,
     pages::KernelPages,
+    redo::RedoUse,
     write_lease::WriteLease,
 };
 use crate::outbox::Base;
@@ -50,6 +51,7 @@ pub(in crate::file) struct State {
     pub(in crate::file) buffer: WriteBuffer,
     pub(in crate::file) durability: Durability,
     pub(in crate::file) lease: WriteLease,
+    pub(in crate::file) redo: RedoUse,
     pub(in crate::file) pages: KernelPages,
     pub(in crate::file) origins: Origins,
     pub(in crate::file) errors: Errors,
@@ -135,6 +137,7 @@ impl File {
             committed,
             durability,
             lease: WriteLease::default(),
+            redo: RedoUse::default(),
             pages: KernelPages::default(),
             origins: Origins::default(),
             errors: Errors::new(journal.clone()),

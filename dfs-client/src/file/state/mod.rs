@@ -18,6 +18,7 @@ mod origins;
 mod outdating;
 mod pages;
 mod range_map;
+mod redo;
 mod write_lease;
 
 pub(super) use buffer::{Batch, Stage};

@@ -19,6 +19,7 @@ use dfs_proto::{
         acquire::{Acquired, Acquisition},
         batch::Deferred,
         late::{Late, OutboxChange, SetAside},
+        redo::Redo,
     },
     view::View,
 };
@@ -387,6 +388,34 @@ impl Master {
 
                     return Ok(reply);
                 }
+            }
+        }
+    }
+
+    /// Begins or ends a span. The outcome must be known, so this retries until the session ends.
+    pub(crate) async fn redo(&self, session: &Session, step: Redo) -> Result<(), Error> {
+        let (change, stamp, round) = (
+            Change::Redo(step),
+            self.lease.stamp(),
+            self.backlog.fenced(),
+        );
+        let taken = session.tickets.take(true).await;
+        let send = |link: MasterLink, context| {
+            let (ticket, change) = (taken.ticket(), change.clone());
+            async move {
+                match link.is_previous {
+                    true => Ok(Err(FsError::NotPermitted)),
+                    false => link.change(context, ticket, change).await,
+                }
+            }
+        };
+        loop {
+            match self
+                .until_answered("a redo block", Some(session), &send)
+                .await
+            {
+                Err(Error::TimedOut { .. }) => {}
+                answer => return self.outcome((session, round), answer, stamp).map(drop),
             }
         }
     }

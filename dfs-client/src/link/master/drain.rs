@@ -113,6 +113,20 @@ impl Master {
         }
     }
 
+    /// Like [`Master::drain_current`], for the changes that no redo block has.
+    pub(crate) async fn drain_volatile(&self) -> Result<(), Error> {
+        let Some(session) = self.live_session() else {
+            return Ok(());
+        };
+        let Some(number) = session.window.lock().queue.volatile() else {
+            return Ok(());
+        };
+        match self.drain_until(&session, number).await {
+            Err(Error::SessionLost) => Ok(()),
+            drained => drained,
+        }
+    }
+
     /// Waits until the backlog no longer delays a request about these inodes. Fails if the master refuses
     /// their changes.
     pub(crate) async fn follow_backlog(&self, inodes: &[InodeId]) -> Result<(), Error> {

@@ -20,7 +20,10 @@ use dfs_proto::{
 };
 use dfs_proto::{
     id::SessionId,
-    session::late::{Late, Step},
+    session::{
+        late::{Late, Step},
+        redo::Redo,
+    },
 };
 use std::collections::BTreeMap;
 
@@ -48,11 +51,7 @@ impl Bounds<'_> {
         changes: &mut Vec<Deferred>,
     ) -> Result<(), FsError> {
         self.check_writable()?;
-        let mut check = Check {
-            bounds: self,
-            admitted: BTreeMap::new(),
-            growth: BTreeMap::new(),
-        };
+        let mut check = Check::of(self);
         let admitted = changes.iter_mut().try_for_each(|one| check.change(one));
         let admitted = admitted.and_then(|()| check.quotas(1));
         if admitted.is_err() && self.leader.reader.has_answered(ticket)? {
@@ -60,6 +59,15 @@ impl Bounds<'_> {
             return Ok(());
         }
         admitted
+    }
+
+    /// Refuses a redo block for files beyond their quota. Its commits can exceed one by that block at most.
+    pub(super) fn admit_span(self, files: &[InodeId]) -> Result<(), FsError> {
+        let mut check = Check::of(self);
+        for file in files {
+            check.grow(self.row(*file)?.quota, 0, 1);
+        }
+        check.quotas(1)
     }
 
     /// Translates late changes. Those that the client may no longer make are set aside.
@@ -73,11 +81,7 @@ impl Bounds<'_> {
         }
         let delivered = late.steps.len()
             - dfs_meta::late::undelivered(&self.leader.reader.view_tables(), late)?.len();
-        let mut check = Check {
-            bounds: self,
-            admitted: BTreeMap::new(),
-            growth: BTreeMap::new(),
-        };
+        let mut check = Check::of(self);
         for (at, step) in late.steps.iter_mut().enumerate() {
             step.is_void |= at < delivered || check.step(step).is_err();
         }
@@ -115,6 +119,14 @@ impl Bounds<'_> {
 }
 
 impl Check<'_> {
+    fn of(bounds: Bounds<'_>) -> Check<'_> {
+        Check {
+            bounds,
+            admitted: BTreeMap::new(),
+            growth: BTreeMap::new(),
+        }
+    }
+
     fn step(&mut self, step: &mut Step) -> Result<(), FsError> {
         let bounds = self.bounds;
         bounds.inward(&mut step.subject);
@@ -191,7 +203,7 @@ impl Check<'_> {
                     self.grow(quota, 0, bytes);
                 }
             }
-            Change::Outbox(_) => {}
+            Change::Outbox(_) | Change::Redo(Redo::Log(_)) => {}
             _ => return Err(FsError::NotPermitted),
         }
         Ok(())

@@ -13,6 +13,7 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     name::Name,
+    session::redo::Redo,
 };
 
 /// An id that no inode has.
@@ -89,7 +90,12 @@ impl Bounds<'_> {
                 Ok(())
             }
             Change::Seal { .. } | Change::Sync | Change::EndSession => Ok(()),
-            Change::LeaseIds | Change::Outbox(_) => self.check_writable(),
+            Change::Redo(Redo::Begin { files, .. }) => {
+                files.iter_mut().try_for_each(|file| self.admit(file, Need::Write))?;
+                self.admit_span(files)
+            }
+            // The applier accepts only the files that `Begin` has named.
+            Change::LeaseIds | Change::Outbox(_) | Change::Redo(_) => self.check_writable(),
         }
     }
 

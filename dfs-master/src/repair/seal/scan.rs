@@ -17,7 +17,10 @@ use dfs_meta::{
     blocks::uses,
     command::{Act, Outcome},
     reader::{BlockRow, BlockState, Reader},
-    tables::{rows::SessionRow, txn::Rows},
+    tables::{
+        rows::{RedoRow, SessionRow},
+        txn::Rows,
+    },
 };
 use dfs_proto::{
     error::FsError,
@@ -107,6 +110,14 @@ impl Sealing {
                     || dormant.contains(&session)
                     || repair.sessions.has_abandoned(session, block)?)
                     && !repair.jobs.lock().is_compaction_target(block);
+                let span = repair.reader.view_tables().row::<RedoRow>(session)?;
+                if span.is_some_and(|span| span.block == block)
+                    && (gone || repair.sessions.is_replay_stuck(session))
+                {
+                    // Its replay seals it (R5).
+                    round.found.waiting.push(block);
+                    continue;
+                }
                 if gone && row.state == BlockState::Open {
                     round.found.waiting.push(block);
                     round.found.fenced.extend((!is_open).then_some(session));

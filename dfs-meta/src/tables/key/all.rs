@@ -186,6 +186,11 @@ pub fn outboxes() -> KeyBytes {
     KeyBytes::of(b'o')
 }
 
+/// The redo blocks of all sessions.
+pub fn redo_blocks() -> KeyBytes {
+    KeyBytes::of(b'd')
+}
+
 /// All stripes.
 pub fn stripes() -> KeyBytes {
     KeyBytes::of(b'z')

@@ -1,4 +1,5 @@
-//! The rows of late changes: `o session` for each outbox, `k session` for lost locks, and `C c` for pins and conflicts.
+//! The rows of unsent changes: `o session` for each outbox, `d session` for a redo block, `k session` for
+//! lost locks, and `C c` for pins and conflicts.
 
 use super::counter::counter;
 use crate::tables::{
@@ -6,7 +7,7 @@ use crate::tables::{
     row::row,
 };
 use dfs_proto::{
-    id::{InodeId, SessionId},
+    id::{BlockId, InodeId, SessionId},
     session::late::SetAside,
     time::Timestamp,
 };
@@ -32,6 +33,19 @@ pub struct OutboxRow {
 }
 
 row!(OutboxRow, "outbox", session: SessionId => Key::Outbox(session));
+
+/// A session's redo block. Its bytes beyond the synced length are commits that the log lacks.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RedoRow {
+    /// The block.
+    pub block: BlockId,
+    /// The epoch in which the span began.
+    pub epoch: u64,
+    /// The files that the session had the right to write when it named them.
+    pub files: Vec<InodeId>,
+}
+
+row!(RedoRow, "redo block", session: SessionId => Key::Redo(session));
 
 /// The locks that other sessions have taken from a silent one. A session without this row ends instead.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -84,6 +98,12 @@ mod tests {
             is_outdated: false,
         };
         golden::check(SessionId(2), &lost, "6b0000000000000002", "01010700");
+        let redo = RedoRow {
+            block: BlockId(5),
+            epoch: 3,
+            files: vec![InodeId(7)],
+        };
+        golden::check(SessionId(2), &redo, "640000000000000002", "0105030107");
         let late = LateRow {
             pins: vec![(SessionId(2), Some(3))],
             folders: vec![(InodeId(7), "a".to_owned())],

@@ -41,7 +41,7 @@ pub use history::{
 pub use index::{EndingRow, IndexRow, LinkRow};
 pub use inline::InlineRow;
 pub use inode::{Body, Exclusion, InodeRow, Moment};
-pub use late::{LateRow, LostLocksRow, OutboxRow};
+pub use late::{LateRow, LostLocksRow, OutboxRow, RedoRow};
 pub use lock::{LockRow, LockedRow};
 pub use machines::{
     Absence, EventRow, Fact, FactsRow, MachinesRow, MountRecord, StoredToken, UpkeepRow,

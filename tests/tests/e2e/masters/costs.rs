@@ -5,7 +5,7 @@ use dfs_tests::process::binary;
 
 /// `cost(work, metric)` is the growth of a counter, summed over all masters, for each of 200 calls.
 const COUNTERS: &str = r#"
-import glob, mmap, os, re, sys, threading, urllib.request
+import glob, mmap, os, re, subprocess, sys, threading, urllib.request
 def total(metric):
     pages = (urllib.request.build_opener(urllib.request.ProxyHandler({})).open("http://" + open(path).read().split("/")[2] + "/metrics").read().decode()
              for path in glob.glob(sys.argv[1] + "/master*/http"))
@@ -44,6 +44,21 @@ assert 1 <= (large := cost(lambda i: (os.pwrite(table, bytes(1 << 20), 0), os.fs
         );
     }
 
+    /// A batch leaves every 40 ms, so the bound allows for a machine that needs 20 ms for each sync.
+    #[test]
+    fn frequent_small_syncs_share_their_log_entries() {
+        in_a_group(
+            r#"
+table = synced("table", 1 << 20)
+def commit(i):
+    os.pwrite(table, b"%4096d" % i, i << 13); os.fsync(table)
+assert (small := cost(commit)) < 0.5, small
+assert os.fstat(table).st_blocks * 512 == (1 << 20) + 72 * 4096
+subprocess.run(["dfs", "snapshot", "create", "then"], check=True)
+assert os.pread(os.open("../.snapshot/then/own/table", os.O_RDONLY), 4096, 199 << 13) == b"%4096d" % 199"#,
+        );
+    }
+
     #[test]
     fn a_growing_image_needs_no_command_for_an_allocation() {
         in_a_group(
@@ -55,7 +70,7 @@ def grow(i, mode):
     for cluster in 2 * i + 2, 2 * i + 1:
         assert ctypes.CDLL(None).fallocate(image, mode, size(cluster), size(1)) == 0
     os.pwrite(image, b"data", (2 * i + 1) << 16); os.fsync(image)
-assert 1 <= (zeroed := cost(lambda i: grow(i, 16))) < 1.5, zeroed
+assert (zeroed := cost(lambda i: grow(i, 16))) < 1.5, zeroed
 assert open("image", "rb").read() == bytes(1 << 16) + b"data".ljust(2 << 16, bytes(1)) * 200
 assert (extended := cost(lambda i: os.posix_fallocate(image, (401 + i) << 16, 1 << 16))) < 0.5, extended
 assert os.path.getsize("image") == 601 << 16"#,
@@ -66,7 +81,7 @@ assert os.path.getsize("image") == 601 << 16"#,
     fn a_lock_that_mounts_take_in_turns_is_seldom_refused() {
         in_a_group(
             r#"
-import fcntl, subprocess
+import fcntl
 os.mkdir("../../second"); subprocess.run(["dfs", "mount", "../../second", "--master", ",".join(open(path).readline().strip() for path in glob.glob(sys.argv[1] + "/master*/address"))], check=True)
 open("lock", "w").close(); open("counter", "w").write("0")
 def count(folder):

@@ -301,6 +301,7 @@ pub(super) fn minion() -> Calls<MinionRequest> {
         [Master] Standby {}
         [Master] Lineage {}
         [Master] Gaps { block, ranges: vec![], reads: false }
+        [Master] Fence { block, from: 0 }
         [Master] Summon { master: String::new() }
         [Client] Master {}
         [Master] ReadStandby { file: StandbyFile::Snapshot, offset: 0 }
