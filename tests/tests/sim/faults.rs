@@ -9,6 +9,7 @@
 //!
 //! A run in the shared tree mostly cuts off a client with unsent changes, which may also crash.
 
+mod directed;
 mod past;
 
 use crate::{

@@ -11,6 +11,7 @@
 
 mod book;
 mod client;
+mod commits;
 mod deposed;
 mod distance;
 mod faults;
@@ -37,7 +38,7 @@ use dfs_host::{
     logs,
 };
 use dfs_tests::wait::Stopwatch;
-use run::{run, run_directed, run_loss, run_years};
+use run::{run, run_commits, run_directed, run_loss, run_years};
 use world::Kind;
 
 use std::{
@@ -64,6 +65,9 @@ const STORM: &str = "";
 /// The value of `DFS_SCENARIO` for a storm with a volume.
 const TAKEOVERS: &str = "takeovers";
 
+/// The value of `DFS_SCENARIO` for power cuts amid the commits of a database.
+const COMMITS: &str = "commits";
+
 /// The value of `DFS_SCENARIO` for an ageing cluster, before its number of periods.
 const YEARS: &str = "years-";
 
@@ -79,6 +83,7 @@ fn kind(seed: u64, scenario: &str) -> Kind {
     let chosen = ["DFS_SLOW", "DFS_SHARED"].map(from_environment);
     match chosen {
         _ if scenario == TAKEOVERS => Kind::Volume,
+        _ if scenario == COMMITS => Kind::Commits,
         [Some(1..), _] => Kind::Slow,
         [_, Some(1..)] => Kind::Shared,
         [None, None] if matches!(seed % 16, 9 | 10) => Kind::Volume,
@@ -187,8 +192,9 @@ fn one_seed() {
         .map(|n| n.parse().expect("a number"));
     let loss = losses::named(&scenario);
     let kind = kind(seed, &scenario);
-    let steps = (![STORM, TAKEOVERS].contains(&&*scenario) && periods.is_none() && loss.is_none())
-        .then(|| scenarios::named(&scenario));
+    let steps =
+        (![STORM, TAKEOVERS, COMMITS].contains(&&*scenario) && periods.is_none() && loss.is_none())
+            .then(|| scenarios::named(&scenario));
     // Uses a fresh thread, which has not yet read the clock or drawn random bytes.
     let one = std::thread::Builder::new()
         .stack_size(16 << 20)
@@ -196,6 +202,7 @@ fn one_seed() {
             machine::simulate(seed);
             logs::init(logs::LogFormat::Human, LOGGED);
             match (periods, loss) {
+                _ if kind == Kind::Commits => run_commits(seed),
                 (Some(periods), _) => run_years(seed, periods),
                 (_, Some((loss, is_coded))) => run_loss(loss, is_coded),
                 _ => steps.map_or_else(|| run(seed, masters(seed), kind), run_directed),
@@ -228,6 +235,11 @@ fn the_same_seed_gives_the_same_run() {
 #[test]
 fn no_change_of_a_former_owner_reaches_a_volume() {
     run_scenario(TAKEOVERS);
+}
+
+#[test]
+fn no_power_cut_amid_a_commit_loses_an_acknowledged_one() {
+    run_scenario(COMMITS);
 }
 
 /// Two months, or in the long form half a year on ten seeds.

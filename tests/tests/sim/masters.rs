@@ -311,7 +311,10 @@ pub(crate) async fn live(world: Rc<World>, place: Place) -> turmoil::Result {
 async fn run(world: &World, place: Place) -> Result<(), DaemonError> {
     let (masters, machine) = (&world.masters, world.machine(place));
     let mut settings = Settings::local("/".into(), vec![address(place)]);
-    settings.snapshot_every = SNAPSHOT_EVERY;
+    // Each snapshot would replay the block of a silent database, before any reader needs that.
+    if !world.has_database {
+        settings.snapshot_every = SNAPSHOT_EVERY;
+    }
     if place != Place::Master(1) || masters.has_lost_folder.get() {
         settings.join = masters.addresses();
     }

@@ -4,6 +4,7 @@
 use crate::{
     book::below,
     client::Client,
+    commits,
     distance::{self, Distance},
     faults::Faults,
     invariants::{
@@ -104,6 +105,16 @@ pub(crate) fn run_directed(scenario: Scenario) -> Report {
     run.report(ended, 1)
 }
 
+/// Like [`run`], with the database and the faults of [`commits`].
+pub(crate) fn run_commits(seed: u64) -> Report {
+    watch_panics();
+    let minions = MINIONS[usize::try_from(seed % 5).expect("is small")];
+    let mut run = Run::new(3, minions, Kind::Commits);
+    let mut faults = Faults::new(Rc::clone(&run.world), minions);
+    let ended = commits::strike_all(&mut run, &mut faults).and_then(|()| run.finish());
+    run.report(ended, faults.struck)
+}
+
 /// Like [`run`], with only a loss of data, which must cost some files.
 pub(crate) fn run_loss(loss: Loss, is_coded: bool) -> Report {
     watch_panics();
@@ -142,6 +153,7 @@ async fn live(world: Rc<World>, place: Place) -> turmoil::Result {
         Place::Master(_) | Place::Clone => masters::live(world, place).await,
         Place::Minion(number) => world.minion(number).await,
         Place::Client(number) if world.progress.is_on.get() => progress::live(world, number).await,
+        Place::Client(number) if world.has_database => commits::live(world, number).await,
         Place::Client(number) if world.has_volume => tenants::live(world, number).await,
         Place::Client(number) if world.is_shared => shared::live(world, number).await,
         Place::Client(number) => Client::live(world, number).await,
@@ -211,6 +223,7 @@ impl Run {
                 stripes::step(&self.world);
             }
         }
+        commits::step(&self.world);
         for panic in PANICS.take() {
             self.world
                 .book()
@@ -276,11 +289,7 @@ impl Run {
             self.step()?;
         }
         faults.stop(&mut self.sim);
-        self.world.end();
-        self.until("clients still run", CLIENTS_END, World::clients_are_done)?;
-        self.errand("the verifier", 2 * RECOVERY, async |world| {
-            look(&world).await
-        })?;
+        self.finish()?;
         if self.world.masters.are_group() {
             self.follow(|run| {
                 run.endure(run.draw_half())?;
@@ -301,6 +310,11 @@ impl Run {
             *changes += 1;
             self.throughout(Duration::from_millis(below(15_000) as u64), |_| None)?;
         }
+        self.finish()
+    }
+
+    /// Stops the clients, and verifies the recovered cluster.
+    fn finish(&mut self) -> Option<()> {
         self.world.end();
         self.until("clients still run", CLIENTS_END, World::clients_are_done)?;
         self.errand("the verifier", 2 * RECOVERY, async |world| {
@@ -380,7 +394,9 @@ async fn look(world: &Rc<World>) {
         }
     }
     let dfs = world.connect(world.clients() + 1).await;
-    if world.has_volume {
+    if world.has_database {
+        commits::check(world, &dfs).await;
+    } else if world.has_volume {
         tenants::check(world, &dfs).await;
     } else if world.is_shared {
         shared::check(world, &dfs).await;

@@ -3,6 +3,7 @@
 
 use crate::{
     book::{Book, below},
+    commits::Commits,
     invariants::registers::Registers,
     machine::{self, EPOCH},
     masters::Masters,
@@ -52,6 +53,8 @@ pub(crate) enum Kind {
     Volume,
     /// Like `Separate`, with larger transfers. The clients' links are slow, and nothing fails.
     Slow,
+    /// One client commits as fast as it can, and each fault strikes amid a commit.
+    Commits,
 }
 
 /// Identifies a machine by its role.
@@ -189,6 +192,10 @@ pub(crate) struct World {
     /// Whether the shared tree is a volume.
     pub(crate) has_volume: bool,
     tenancy: RefCell<Tenancy>,
+    /// Whether the clients run the database of [`Kind::Commits`].
+    pub(crate) has_database: bool,
+    /// The oracle of that database.
+    pub(crate) commits: Commits,
     /// The masters.
     pub(crate) masters: Masters,
     book: RefCell<Book>,
@@ -225,6 +232,8 @@ impl World {
             shared: RefCell::default(),
             has_volume: kind == Kind::Volume,
             tenancy: RefCell::default(),
+            has_database: kind == Kind::Commits,
+            commits: Commits::default(),
             masters: Masters::new(masters),
             book: RefCell::default(),
             names: (0..clients).map(|_| RefCell::default()).collect(),
