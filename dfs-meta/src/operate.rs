@@ -2,7 +2,7 @@
 
 pub mod batch;
 pub mod lapse;
-pub(crate) mod redo;
+pub mod redo;
 
 use crate::namespace::outbox;
 use crate::{

@@ -7,6 +7,7 @@ use super::state::Repair;
 use crate::standby::keyring_of;
 use dfs_meta::{
     command::{Act, LateChange},
+    operate::redo,
     reader::{BlockRow, ReplicaHealth},
     tables::{rows::RedoRow, txn::Rows},
 };
@@ -98,8 +99,7 @@ async fn replay(repair: &Repair, session: SessionId) -> Result<(), FsError> {
         return Ok(());
     };
     let block = span.block;
-    // A recovery may have lost logged changes, on which the later commits build (R2).
-    let is_void = repair.recovered.is_some_and(|one| span.epoch < one.epoch);
+    let is_void = redo::is_void(&repair.reader.view_tables(), &span)?;
     let mut records = Vec::new();
     if let Some(row) = repair.reader.block(block)?.filter(|_| !is_void) {
         let listings = fence(repair, block, &row).await?;

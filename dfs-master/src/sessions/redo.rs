@@ -30,10 +30,10 @@ pub(crate) struct Pause(#[expect(dead_code, reason = "only its life counts")] Ar
 
 impl Sessions {
     /// The redo blocks of all sessions.
-    fn spans(&self) -> Result<Vec<SessionId>, FsError> {
+    fn spans(&self) -> Result<Vec<(SessionId, RedoRow)>, FsError> {
         let (view, all) = (self.reader.view_tables(), all::redo_blocks().prefix());
-        Ok(view.page(all, usize::MAX, |key, _: RedoRow| match key {
-            Key::Redo(session) => session,
+        Ok(view.page(all, usize::MAX, |key, row| match key {
+            Key::Redo(session) => (session, row),
             _ => unreachable!("the range is of redo blocks"),
         })?)
     }
@@ -41,9 +41,11 @@ impl Sessions {
     /// The sessions whose replay is wanted, or which should have ended their span.
     pub(crate) fn due_replays(&self) -> Result<Vec<SessionId>, FsError> {
         let (spans, expiry) = (self.spans()?, Some(self.timing().lease_expiry()));
-        for &session in &spans {
+        for (session, span) in spans {
+            // The group has shrunk. Under a new leader, each client ends its span by itself.
+            let is_alone = !self.host.group.has_several_voters() && span.epoch == self.ids.epoch();
             let silence = self.table.lock().silence(session, self.now());
-            if silence > expiry || !self.host.group.has_several_voters() {
+            if silence > expiry || is_alone {
                 self.lacks_replay(session)?;
             }
         }
@@ -132,8 +134,8 @@ impl Sessions {
     ) -> Result<(Pause, Vec<SessionId>), FsError> {
         let pause = self.pause(None).await;
         let mut spans = self.spans()?;
-        spans.retain(|session| chosen(*session));
-        let ends = spans.iter().map(async |&session| {
+        spans.retain(|(session, _)| chosen(*session));
+        let ends = spans.iter().map(async |&(session, _)| {
             if !self.is_replay_stuck(session) {
                 let event = Event::Drain { release: false };
                 self.table.lock().send_event(session, event);

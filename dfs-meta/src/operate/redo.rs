@@ -7,7 +7,7 @@ use crate::{
     namespace::outbox,
     quota::account::Growth,
     tables::{
-        rows::{BlockRow, BlockState, Body, InodeRow, NumbersRow, OpenRow, RedoRow},
+        rows::{BlockRow, BlockState, Body, InodeRow, NumbersRow, OpenRow, RecoveredRow, RedoRow},
         txn::{Rows, Txn},
     },
 };
@@ -53,6 +53,13 @@ pub(super) fn apply(
     Ok(Changed::Done)
 }
 
+/// Whether a span is older than a recovery. That may have lost logged changes, on which its later commits build (R2).
+pub fn is_void(read: &impl Rows, span: &RedoRow) -> Result<bool, FsError> {
+    Ok(read
+        .row::<RecoveredRow>(())?
+        .is_some_and(|recovered| span.epoch < recovered.epoch))
+}
+
 /// Logs the commits that the leader has found in a fenced block, ends the span and seals the block.
 pub(crate) fn replay(
     txn: &mut Txn<'_>,
@@ -66,6 +73,11 @@ pub(crate) fn replay(
     else {
         return Ok(());
     };
+    if is_void(txn, &span)? {
+        // The lost log may have sealed the replicas at any length, so only their measure can seal the block.
+        txn.delete::<RedoRow>(session);
+        return Ok(());
+    }
     for record in records {
         // A false record must not keep the session's files closed for ever.
         if !is_logged(txn, record)? && next_commit(txn, (session, &span), record)?.is_none() {

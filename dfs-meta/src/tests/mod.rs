@@ -9,4 +9,5 @@ mod hostile;
 mod large_files;
 mod model;
 mod policies;
+mod redo;
 mod versions;
