@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 8 << 20;
 /// A batch leaves once it has this age, is full or has these bytes. Each one wakes every daemon.
 const BATCH_AGE: Duration = Duration::from_millis(10);
 /// The age for redo commits alone. They are durable, so only a recall waits for them.
-const REDO_AGE: Duration = Duration::from_millis(40);
+const REDO_AGE: Duration = Duration::from_millis(100);
 const BATCH_BYTES: usize = BYTES_MAX / 4;
 
 /// The unapplied changes, oldest first. They have consecutive numbers.
@@ -51,9 +51,8 @@ impl Queue {
 
     pub(crate) fn is_full(&self, now: Duration) -> bool {
         let is_old = self
-            .entries
-            .front()
-            .is_some_and(|(since, _)| *since + AGE_MAX <= now);
+            .volatile_since()
+            .is_some_and(|since| since + AGE_MAX <= now);
         is_old || self.entries.len() >= CHANGES_MAX || self.bytes >= BYTES_MAX
     }
 
@@ -101,13 +100,23 @@ impl Queue {
         (self.last_volatile > self.applied()).then_some(self.last_volatile)
     }
 
+    /// Returns the time at which the oldest such change was queued.
+    fn volatile_since(&self) -> Option<Duration> {
+        self.volatile()?;
+        let oldest = self
+            .entries
+            .iter()
+            .find(|(_, entry)| entry.redone().is_none());
+        oldest.map(|(since, _)| *since)
+    }
+
     /// Returns the time at which the next batch is due, if there are changes.
     pub(super) fn due(&self, awaited: u64) -> Option<Duration> {
         let (since, _) = self.entries.front()?;
         let is_urgent = self.has_batch() || awaited > self.applied();
-        Some(match self.volatile() {
+        Some(match self.volatile_since() {
             _ if is_urgent => *since,
-            Some(_) => *since + BATCH_AGE,
+            Some(volatile) => (volatile + BATCH_AGE).min(*since + REDO_AGE),
             None => *since + REDO_AGE,
         })
     }
@@ -169,7 +178,15 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_proto::{block::Copies, change::Change, session::late::Stamp, time::Timestamp};
+    use dfs_proto::{
+        block::Copies,
+        change::Change,
+        session::{
+            late::Stamp,
+            redo::{Record, Redo},
+        },
+        time::Timestamp,
+    };
 
     const MS: Duration = Duration::from_millis(1);
 
@@ -195,6 +212,28 @@ mod tests {
             queue.push(entry(None), MS);
         }
         assert!(queue.is_full(MS));
+    }
+
+    #[test]
+    fn redo_commits_wait_longer_and_hold_up_no_other_change() {
+        let (mut queue, (inode, mtime)) = (Queue::default(), (InodeId(7), Timestamp::EPOCH));
+        let change = Change::Redo(Redo::Log(Record {
+            inode,
+            mtime,
+            extents: Vec::new(),
+        }));
+        queue.push(Entry::new(change, mtime, inode, Vec::new()), MS);
+        assert_eq!(
+            (queue.due(0), queue.volatile()),
+            (Some(MS + REDO_AGE), None)
+        );
+        let later = MS + AGE_MAX;
+        assert_eq!(queue.push(entry(None), later), (2, true));
+        assert_eq!(
+            (queue.due(0), queue.volatile()),
+            (Some(later + BATCH_AGE), Some(2))
+        );
+        assert!(!queue.is_full(later) && queue.is_full(later + AGE_MAX));
     }
 
     #[test]

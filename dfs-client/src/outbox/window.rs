@@ -120,6 +120,7 @@ impl Window {
     }
 
     /// Returns the newest unapplied change, of all inodes or of the one that a request is `about`.
+    /// While a span ends, each request has one to wait for.
     pub(crate) fn unapplied(&self, about: Option<InodeId>) -> Option<u64> {
         let queue = &self.lock().queue;
         match self.span() {

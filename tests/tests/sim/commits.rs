@@ -335,7 +335,7 @@ pub(crate) fn strike_all(run: &mut Run, faults: &mut Faults) -> Option<()> {
         let (world, replicas) = (Rc::clone(&run.world), replicas_ahead(&run.world)?);
         let leader = world.masters.leading()?.0;
         // A tick is shorter than a message takes, and these cover a few commits and their batch.
-        run.throughout(Duration::from_millis(below(60) as u64), |_| None)?;
+        run.throughout(Duration::from_millis(below(130) as u64), |_| None)?;
         let (replica, how) = (
             replicas[below(replicas.len())],
             [Crash::Power, Crash::PowerAtWorst][below(2)],

@@ -44,7 +44,7 @@ assert 1 <= (large := cost(lambda i: (os.pwrite(table, bytes(1 << 20), 0), os.fs
         );
     }
 
-    /// A batch leaves every 40 ms, so the bound allows for a machine that needs 20 ms for each sync.
+    /// A batch leaves every 100 ms, so the bound allows for a machine that needs 40 ms for each sync.
     #[test]
     fn frequent_small_syncs_share_their_log_entries() {
         in_a_group(
