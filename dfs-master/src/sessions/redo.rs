@@ -116,7 +116,7 @@ impl Sessions {
     pub(crate) async fn replayed_soon(&self, session: SessionId) -> Result<Pause, FsError> {
         let pause = self.pause(Some(session)).await;
         while self.lacks_replay(session)? {
-            if self.is_replay_stuck(session) {
+            if self.is_replay_stuck(session) || self.term.ended.is_cancelled() {
                 return Err(FsError::Unavailable(format!(
                     "no minion with the last commits of session {session} answers; see `dfs status`"
                 )));

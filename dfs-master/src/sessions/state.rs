@@ -163,8 +163,12 @@ impl Sessions {
     /// is applied, because the next leader would otherwise accept its deferred changes (M7).
     pub async fn end_session(&self, session: SessionId) -> Result<(), FsError> {
         self.table.lock().begin_end(session);
-        // After an error the session stays refused, and a later tick ends it.
-        let _replayed = self.replayed_soon(session).await?;
+        let _replayed = match self.replayed_soon(session).await {
+            // The session stays refused, and a later tick ends it. A former leader has no ticks, and its
+            // requests must stop waiting for the session.
+            Err(stuck) if !self.term.ended.is_cancelled() => return Err(stuck),
+            replayed => replayed,
+        };
         let ended = self.act(Act::EndSession { session }).await.map(drop);
         self.table.lock().end(session);
         self.wait_queues.lock().end(session);
