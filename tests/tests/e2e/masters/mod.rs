@@ -1,5 +1,6 @@
 //! Groups of masters: failovers, changes of the members, and the loss of a majority.
 
+mod commits;
 mod console;
 mod costs;
 mod disks;
