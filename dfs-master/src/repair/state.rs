@@ -15,7 +15,7 @@ use crate::{
 };
 use dfs_meta::{
     command::{Act, ReplicaNews},
-    reader::{BlockRow, ReplicaHealth},
+    reader::{BlockRow, BlockState, ReplicaHealth},
 };
 use dfs_proto::{
     error::FsError,
@@ -114,7 +114,24 @@ impl Repair {
             return Ok(());
         }
         let files = Vec::from_iter(news.iter().map(|(file, ..)| *file));
+        let counts = |what: &ReplicaNews| {
+            matches!(
+                what,
+                ReplicaNews::Sealed { .. } | ReplicaNews::Copied { .. }
+            )
+        };
+        let confirmed = news.iter().filter(|(.., what)| counts(what));
+        let confirmed = Vec::from_iter(confirmed.map(|(block, minion, _)| (*block, *minion)));
         self.act(Act::Replicas(news)).await?;
+        for (block, minion) in confirmed {
+            // While the news was on its way, a survey may have taken the replica for a leftover.
+            if self.reader.block(block)?.is_some_and(|row| {
+                matches!(row.state, BlockState::Sealed(_))
+                    && row.replicas.contains(&(minion, ReplicaHealth::Whole))
+            }) {
+                self.jobs.lock().orders.spare_replica(minion, block);
+            }
+        }
         self.replicas.survey.lock().touch(files);
         Ok(())
     }

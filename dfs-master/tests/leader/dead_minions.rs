@@ -17,7 +17,7 @@ use dfs_proto::{
     change::{Change, CommitBytes, FileCommit, Ticket},
     extent::Extent,
     id::{BlockId, InodeId, MinionId, SessionId},
-    minion::{Finished, Registered, Report},
+    minion::{Finished, Registered, Report, Task},
     service::Control as _,
     session::Event,
     time::Timestamp,
@@ -221,6 +221,39 @@ async fn a_returning_replica_that_fails_verification_is_not_counted_as_damaged()
             .replicas
             .is_damaged(BLOCK, returning.minion)
     );
+}
+
+#[tokio::test]
+async fn a_returning_replica_is_not_dropped_once_it_counts() {
+    let world = World::new();
+    let control = lead(&world).await;
+    let listed = [register(&control, 1).await, register(&control, 2).await];
+    replicated(&control.leader, &listed.map(|one| one.minion)).await;
+    let returning = register(&control, 3).await;
+    heartbeat_and_report(&control, &returning).await;
+    let verify = heartbeat(&control, &returning, Vec::new())
+        .await
+        .orders
+        .remove(0);
+    let finished = Finished {
+        term: verify.term,
+        number: verify.number,
+        block: BLOCK,
+        outcome: Ok(Some(replica(false))),
+    };
+    let (jobs, minion) = (&control.leader.repair.jobs, returning.minion);
+    let mut answer = std::pin::pin!(heartbeat(&control, &returning, vec![finished]));
+    while jobs.lock().orders.waits(minion, BLOCK) {
+        assert!(futures::poll!(&mut answer).is_pending());
+        tokio::task::yield_now().await;
+    }
+    // A survey does this if it runs before the result is logged.
+    jobs.lock()
+        .orders
+        .issue(minion, BLOCK, Task::Drop { placement: 0 });
+    assert_eq!(answer.await.orders, []);
+    let row = control.leader.reader.block(BLOCK).unwrap().unwrap();
+    assert!(row.replicas.contains(&(minion, ReplicaHealth::Whole)));
 }
 
 #[tokio::test]

@@ -46,6 +46,14 @@ impl OrderQueue {
         }
     }
 
+    /// Cancels the drop order of one replica.
+    pub(crate) fn spare_replica(&mut self, minion: MinionId, block: BlockId) {
+        let order = self.waiting.get(&minion).and_then(|all| all.get(&block));
+        if order.is_some_and(|order| matches!(order.task, Task::Drop { .. })) {
+            self.withdraw(minion, block);
+        }
+    }
+
     /// Queues an order unless an identical one is pending. Returns `false` if the queue is full.
     /// Re-replication orders are always accepted, because few run at once.
     pub fn issue(&mut self, minion: MinionId, block: BlockId, task: Task) -> bool {
