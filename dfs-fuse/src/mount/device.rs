@@ -22,7 +22,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-const DEVICE: &str = "/dev/fuse";
+pub(super) const DEVICE: &str = "/dev/fuse";
 const FUSERMOUNT: &str = "fusermount3";
 
 /// Why mounting failed.

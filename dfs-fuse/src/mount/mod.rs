@@ -1,6 +1,7 @@
 //! Mount lifecycle: a supervisor, and its children that mount, serve, hand over and unmount.
 
 mod activity;
+mod apart;
 mod channel;
 mod connection;
 mod device;

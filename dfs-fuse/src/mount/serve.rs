@@ -4,7 +4,7 @@
 //! After an external unmount the daemon detaches nothing.
 
 use super::{
-    activity,
+    activity, apart,
     channel::{Channel, ChildMessage, Order, Point, ROLE, Resumption, VISIT},
     connection::Connection,
     device,
@@ -398,8 +398,10 @@ async fn write_back(
 ) {
     let dir = dir.to_owned();
     let begun = tokio::task::spawn_blocking(move || {
-        let mount = fs::File::open(dir)?;
-        nix::unistd::syncfs(mount).map_err(io::Error::from)
+        apart::without(Path::new(device::DEVICE), || {
+            let mount = fs::File::open(dir)?;
+            nix::unistd::syncfs(mount).map_err(io::Error::from)
+        })
     });
     let (since, mut written) = (Instant::now(), Instant::now());
     // syncfs may only start the writeback.
