@@ -49,7 +49,13 @@ impl File {
         let is_admitted = {
             let mut state = self.state.lock();
             let is_wanted = state.suits_redo() && state.redo.note_sync(self.core.now());
-            if !is_wanted || !self.core.master.masters().are_several() {
+            // The master refuses a lone replica, and each refusal delays the other files.
+            let has_copies = state
+                .committed
+                .attr
+                .policy
+                .is_none_or(|copies| copies.wanted > 1);
+            if !is_wanted || !has_copies || !self.core.master.masters().are_several() {
                 return;
             }
             state.redo.admitted == Some((queue.span(), state.lease.granted()))

@@ -104,6 +104,8 @@ pub(crate) struct Master {
     opening: tokio::sync::Mutex<()>,
     pub(crate) time: Arc<MasterClock>,
     seen_index: AtomicU64,
+    /// The same without the batches of redo commits, which a replay can repeat.
+    pub(crate) relied_index: AtomicU64,
     /// A renewal that takes effect once all events up to this number are processed.
     withheld: Mutex<Option<(Duration, u64)>>,
     synced_index: AtomicU64,
@@ -191,6 +193,7 @@ impl Master {
             opening: tokio::sync::Mutex::new(()),
             time: Arc::default(),
             seen_index: AtomicU64::new(0),
+            relied_index: AtomicU64::new(0),
             withheld: Mutex::default(),
             synced_index: AtomicU64::new(0),
             heard: AtomicU64::new(0),
@@ -298,6 +301,7 @@ impl Master {
         *self.withheld.lock() = None;
         let unsynced = self.lost.begin(session.id, self.clock.monotonic());
         self.seen_index.store(unsynced, Ordering::Release);
+        self.relied_index.store(0, Ordering::Release);
         self.renew_lease(&session, sent);
         tokio::select! {
             biased;
@@ -401,6 +405,11 @@ impl Master {
     }
 
     fn reply<T>(&self, logged: Logged<T>, stamp: u64) -> Reply<T> {
+        self.relied_index.fetch_max(logged.index, Ordering::AcqRel);
+        self.repeatable_reply(logged, stamp)
+    }
+
+    fn repeatable_reply<T>(&self, logged: Logged<T>, stamp: u64) -> Reply<T> {
         let Logged {
             index,
             leased,

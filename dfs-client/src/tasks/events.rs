@@ -70,7 +70,7 @@ pub(super) async fn answer(
 /// them.
 pub(super) async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)) {
     core.blocks.probe_chains();
-    // The new leader may come from a recovery, and would then not replay this span.
+    // The new leader must check that it can replay the block.
     session.window.end_span();
     window::release(session, None).await;
     let mut files = table.all();

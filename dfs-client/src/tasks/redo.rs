@@ -12,7 +12,7 @@ use crate::{
     },
     link::Session,
     outbox::Span,
-    write::{APPEND_BYTES_MAX, APPEND_PIECES_MAX, Owner, RIDE_BYTES, RedoBlock},
+    write::{APPEND_BYTES_MAX, APPEND_PIECES_MAX, Owner, RIDE_BYTES, RedoBlock, marker},
 };
 use dfs_proto::{
     error::FsError,
@@ -22,7 +22,7 @@ use dfs_proto::{
 };
 use std::{
     collections::{BTreeSet, VecDeque},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
@@ -44,6 +44,7 @@ pub(super) async fn run(core: &Core, table: &Table) {
             table,
             session: &session,
             round: 0,
+            marked: 0,
             files: BTreeSet::new(),
             unlogged: VecDeque::new(),
             refused: (Duration::ZERO, Duration::ZERO),
@@ -62,6 +63,8 @@ struct Writer<'a> {
     session: &'a Arc<Session>,
     /// The backlog's round at the beginning of the span.
     round: u64,
+    /// The position in the last marker.
+    marked: u64,
     /// The files of the span.
     files: BTreeSet<InodeId>,
     /// The last change and the pieces of each append that the log may lack.
@@ -223,16 +226,21 @@ impl Writer<'_> {
         if !self.may_append() {
             return group.into_iter().for_each(Taken::resend);
         }
+        // A recovery may lose the end of the log, and must then omit the commits that build on it (R2).
+        let relied = core.master.relied_index.load(Ordering::Acquire);
+        let markers = usize::from(std::mem::replace(&mut self.marked, relied) != relied);
+        segments.splice(..0, (markers > 0).then(|| marker(relied)));
         let Some(mut extents) = core.blocks.append_redo(block, segments, times).await else {
             self.end().await;
             return group.into_iter().for_each(Taken::resend);
         };
+        extents.drain(..markers);
         for taken in group {
             let own = extents.drain(..taken.segments.len()).collect();
             taken.acknowledge(block, own);
         }
         let last = self.session.window.lock().queue.last();
-        self.unlogged.push_back((last, pieces));
+        self.unlogged.push_back((last, pieces + markers));
     }
 
     /// Logs the remaining commits, and ends the span.

@@ -14,7 +14,7 @@ pub(crate) use blocks::{Blocks, Owner, Sent};
 pub(crate) use dirty::{Buffers, Dirty};
 pub(crate) use grants::{Account, Charge, Grants};
 pub(crate) use pieces::{APPEND_BYTES_MAX, APPEND_PIECES_MAX, Segment};
-pub(crate) use redo::{RedoBlock, RedoQueue};
+pub(crate) use redo::{RedoBlock, RedoQueue, marker};
 pub(crate) use room::Room;
 pub(crate) use share::Share;
 pub(crate) use syncs::{OTHERS_SYNC, RIDE_BYTES};

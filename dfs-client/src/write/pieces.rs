@@ -6,7 +6,7 @@ use dfs_proto::{
     checksum::Crc32c,
     extent::{Extent, PIECE_BYTES},
     id::{BlockId, InodeId},
-    session::redo::mark,
+    session::redo::{MARKER, mark},
     time::Timestamp,
 };
 
@@ -104,6 +104,7 @@ impl Load {
             }
         }
         let commits = pieces.chunk_by_mut(|one, next| one.inode == next.inode);
+        let commits = commits.filter(|commit| commit[0].inode != MARKER);
         for (commit, (_, mtime)) in commits.zip(&self.times) {
             for (piece, left) in commit.iter_mut().rev().zip(0..) {
                 piece.sequence = mark(*mtime, left == 0).expect("the file has checked its time");

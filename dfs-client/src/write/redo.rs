@@ -13,6 +13,7 @@ use dfs_proto::{
     block::{BlockPlace, Copies},
     extent::{BLOCK_BYTES_MAX, Extent},
     id::{BlockId, InodeId},
+    session::redo::MARKER,
     time::Timestamp,
 };
 use parking_lot::Mutex;
@@ -90,6 +91,11 @@ impl RedoBlock {
     }
 }
 
+/// The segment that makes the later commits depend on a position in the log.
+pub(crate) fn marker(position: u64) -> Segment {
+    (MARKER, position, Bytes::from_static(&[0]))
+}
+
 impl Blocks {
     /// Allocates a redo block, and syncs one byte in it. Returns `None` if that append fails.
     pub(crate) async fn open_redo(
@@ -99,7 +105,7 @@ impl Blocks {
     ) -> Result<Option<RedoBlock>, Error> {
         let block = RedoBlock(self.allocate(session, owner, &[]).await?);
         self.all.lock().remove(&block.0.id());
-        let first = vec![(InodeId(0), 0, Bytes::from_static(&[0]))];
+        let first = vec![marker(0)];
         if self.append_redo(&block, first, Vec::new()).await.is_none() {
             self.seal_redo(&block);
             return Ok(None);

@@ -406,6 +406,10 @@ problems! {
         format!("{} without a writer cannot be sealed until the minions respond.", count(number, "block")),
         format!("Start the missing minions with {}.", advice::start("minion")),
     );
+    ReplayWaits REPLAY_WAITS "replay_waits" { host: String } => say(
+        format!("No minion with the last commits of a mount on {host} answers: its open files and its volumes wait."),
+        format!("Start one of the silent minions with {}. If all are lost for good, remove them.", advice::start("minion")),
+    ).about(host).failure();
     BlocksSpared BLOCKS_SPARED "blocks_spared" { number: u64 } => say(
         format!("The minions spare {} of blocks that are unknown since the recovery.", count(number, "replica")),
         "No action is needed. They may hold the last writes before it, and are dropped after `spare-unknown-for`.",

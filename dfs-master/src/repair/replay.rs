@@ -58,7 +58,8 @@ pub(crate) async fn run(repair: &Repair) {
     }
 }
 
-/// Whether this leader reaches all minions of a block, and they can take part in its replay.
+/// Whether this leader reaches all minions of a block, and they can take part in its replay. A single one
+/// could die with the session's machine, and all the session's open files would then wait for it.
 pub(crate) async fn can_replay(repair: &Repair, block: BlockId) -> Result<bool, FsError> {
     let row = repair.reader.block(block)?;
     let row = row.ok_or(FsError::NotYourBlock(block))?;
@@ -68,7 +69,7 @@ pub(crate) async fn can_replay(repair: &Repair, block: BlockId) -> Result<bool, 
         .iter()
         .map(|(minion, _)| dial(repair, &links, *minion));
     let all = timeout(DIAL_MAX, join_all(all)).await;
-    Ok(all.is_ok_and(|all| all.iter().all(Option::is_some)))
+    Ok(all.is_ok_and(|all| all.len() > 1 && all.iter().all(Option::is_some)))
 }
 
 fn links(repair: &Repair) -> Links {
@@ -99,10 +100,10 @@ async fn replay(repair: &Repair, session: SessionId) -> Result<(), FsError> {
         return Ok(());
     };
     let block = span.block;
-    let is_void = redo::is_void(&repair.reader.view_tables(), &span)?;
+    let is_recovered = redo::is_recovered(&repair.reader.view_tables(), &span)?;
     let mut records = Vec::new();
-    if let Some(row) = repair.reader.block(block)?.filter(|_| !is_void) {
-        let listings = fence(repair, block, &row).await?;
+    if let Some(row) = repair.reader.block(block)? {
+        let listings = fence(repair, (block, &row), is_recovered).await?;
         if repair.reader.block(block)?.map(|now| now.synced) != Some(row.synced) {
             // The session has logged more meanwhile, so the listings may have been cut off.
             return Ok(());
@@ -110,7 +111,10 @@ async fn replay(repair: &Repair, session: SessionId) -> Result<(), FsError> {
         if listings.is_empty() {
             tracing::error!(%session, %block, "all replicas of a block are lost, with the last commits in it");
         }
-        records = choose(block, &listings);
+        // A commit must not appear without the changes before it (R2).
+        let lacks =
+            |position| is_recovered && !repair.positions.has(position, repair.reader.applied());
+        records = Record::all_in(block, choose(&listings), lacks);
     }
     let commits = records.len();
     repair
@@ -123,8 +127,8 @@ async fn replay(repair: &Repair, session: SessionId) -> Result<(), FsError> {
 /// Returns the unlogged pieces of each whole replica that answers. Returns none only if all are lost.
 async fn fence(
     repair: &Repair,
-    block: BlockId,
-    row: &BlockRow,
+    (block, row): (BlockId, &BlockRow),
+    is_recovered: bool,
 ) -> Result<Vec<Vec<Piece>>, FsError> {
     let (links, roster) = (links(repair), &repair.minions.roster);
     let kept = row
@@ -159,7 +163,11 @@ async fn fence(
             Some(Err(
                 BlockError::NotHere(_) | BlockError::Short { .. } | BlockError::Damaged { .. },
             )) => {}
-            Some(Err(_)) | None => is_any_silent = true,
+            Some(Err(BlockError::Unavailable(_) | BlockError::DiskFailed(_))) | None => {
+                is_any_silent = true
+            }
+            // The lost end of the log may have given up these bytes.
+            Some(Err(_)) => is_any_silent |= !is_recovered,
         }
     }
     match listings.is_empty() && is_any_silent {
@@ -170,13 +178,14 @@ async fn fence(
     }
 }
 
-/// The commits of the longest replica. Those that two others lack were never acknowledged, and would leave
+/// The pieces of the longest replica. Commits that two others lack were never acknowledged, and would leave
 /// the block with one whole copy. One shorter replica proves nothing, because it may be damaged.
-fn choose(block: BlockId, listings: &[Vec<Piece>]) -> Vec<Record> {
+fn choose(listings: &[Vec<Piece>]) -> &[Piece] {
     let mut listings = Vec::from_iter(listings);
     listings.sort_by_key(|pieces| std::cmp::Reverse(pieces.len()));
-    let chosen = listings.get(usize::from(listings.len() > 2));
-    chosen.map_or(Vec::new(), |pieces| Record::all_in(block, pieces))
+    listings
+        .get(usize::from(listings.len() > 2))
+        .map_or(&[], |pieces| pieces)
 }
 
 #[cfg(test)]
@@ -198,7 +207,7 @@ mod tests {
             let listings = lengths
                 .iter()
                 .map(|len| Vec::from_iter((0..*len).map(piece)));
-            choose(BlockId(1), &Vec::from_iter(listings)).len()
+            choose(&Vec::from_iter(listings)).len()
         };
         let lengths: [&[u32]; 5] = [&[], &[5], &[2, 5], &[5, 2, 5], &[5, 6, 5]];
         assert_eq!(lengths.map(commits), [0, 5, 5, 5, 5]);

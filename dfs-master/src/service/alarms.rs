@@ -28,6 +28,8 @@ pub(super) struct Health<'a> {
     pub(super) under_replicated: &'a [u64],
     /// Blocks without a writer that wait for minions.
     pub(super) waiting: usize,
+    /// The machines of the sessions whose replay waits for minions.
+    pub(super) unreplayed: BTreeSet<String>,
     /// The master's disk is full.
     pub(super) read_only: bool,
     /// Several masters vote, so `read_only` refers to their majority.
@@ -206,6 +208,9 @@ fn of_blocks(health: &Health<'_>, found: &mut Vec<Problem>) {
     if let Some(&number @ 1..) = health.under_replicated.first() {
         found.push(Problem::BlocksUnreadable { number });
     }
+    for host in health.unreplayed.iter().cloned() {
+        found.push(Problem::ReplayWaits { host });
+    }
     if let number @ 1.. = health.waiting as u64 {
         found.push(Problem::BlocksUnsealed { number });
     }
@@ -246,6 +251,7 @@ mod tests {
             damaged_replicas: 2,
             under_replicated: &[1, 4],
             waiting: 1,
+            unreplayed: BTreeSet::new(),
             read_only: true,
             is_group: false,
             reserve: (0, 10),

@@ -281,6 +281,7 @@ impl AdminService {
             damaged_replicas,
             under_replicated: &under_replicated,
             waiting: waiting.len(),
+            unreplayed: leader.sessions.unreplayed_hosts()?,
             read_only,
             is_group: leader.host.group.has_several_voters(),
             reserve,

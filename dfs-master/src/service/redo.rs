@@ -42,7 +42,7 @@ impl Leader {
         block: BlockId,
     ) -> Result<RwLockReadGuard<'_, ()>, FsError> {
         let span = self.reader.view_tables().row::<RedoRow>(ticket.session)?;
-        // The standby copy of a lone master would lack synced commits, and a recovery cannot replay them.
+        // A lone master may lose its unsynced log, with the `Begin` and the changes on which the commits build.
         let is_possible = self.host.group.has_several_voters()
             && self.raise_level().await?
             && (span.is_some_and(|span| span.block == block)

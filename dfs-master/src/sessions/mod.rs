@@ -32,5 +32,5 @@ pub(crate) use expiry::{Silences, Untracked, expire, sweep_leases};
 pub(crate) use footprint::{Footprint, OnFullDisk, Target, footprint};
 pub use leases::ReadLease;
 pub(crate) use locks::Unlocking;
-pub(crate) use redo::Pause;
+pub(crate) use redo::{Pause, stuck};
 pub use state::Sessions;

@@ -11,7 +11,7 @@ use dfs_meta::tables::{
 };
 use dfs_proto::{error::FsError, id::SessionId, session::Event};
 use futures::future::join_all;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{
     sync::RwLockReadGuard,
     time::{sleep, timeout},
@@ -27,6 +27,13 @@ const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// While this lives, its sessions begin no span.
 #[must_use]
 pub(crate) struct Pause(#[expect(dead_code, reason = "only its life counts")] Arc<()>);
+
+/// The error of a request that needs a stuck replay.
+pub(crate) fn stuck(session: SessionId) -> FsError {
+    FsError::Unavailable(format!(
+        "no minion with the last commits of session {session} answers; see `dfs status`"
+    ))
+}
 
 impl Sessions {
     /// The redo blocks of all sessions.
@@ -70,6 +77,17 @@ impl Sessions {
     pub(crate) fn is_replay_stuck(&self, session: SessionId) -> bool {
         let since = self.spans.wanted.lock().get(&session).copied();
         since.is_some_and(|since| self.now() >= since + STUCK_AFTER)
+    }
+
+    /// The machines of the sessions whose replay is stuck.
+    pub(crate) fn unreplayed_hosts(&self) -> Result<BTreeSet<String>, FsError> {
+        let mut hosts = BTreeSet::new();
+        for (session, _) in self.spans()? {
+            if self.is_replay_stuck(session) {
+                hosts.extend(self.reader.session(session)?.map(|row| row.host));
+            }
+        }
+        Ok(hosts)
     }
 
     /// Admits the `Begin` of a session. Hold the result until its outcome is known.
@@ -117,9 +135,7 @@ impl Sessions {
         let pause = self.pause(Some(session)).await;
         while self.lacks_replay(session)? {
             if self.is_replay_stuck(session) || self.term.ended.is_cancelled() {
-                return Err(FsError::Unavailable(format!(
-                    "no minion with the last commits of session {session} answers; see `dfs status`"
-                )));
+                return Err(stuck(session));
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -1,7 +1,7 @@
 //! Reads and changes the snapshot rows, and checks the space on the master's disk.
 
 use super::state::SnapshotState;
-use crate::space::Room;
+use crate::{sessions::stuck, space::Room};
 use dfs_host::report::evicted;
 use dfs_meta::{
     command::{Act, HistoryChange},
@@ -35,10 +35,16 @@ impl SnapshotState {
                 )
         );
         // The log lags behind each redo block by another time, and a snapshot must be of one moment (R2).
-        let _pause = match takes_snapshot {
+        let paused = match takes_snapshot {
             true => Some(self.sessions.end_spans(|_| true).await?),
             false => None,
         };
+        // An automatic snapshot still protects all other files.
+        if let (Some((_, unreplayed)), HistoryChange::Pin(_)) = (&paused, &change)
+            && let Some(session) = unreplayed.first()
+        {
+            return Err(stuck(*session));
+        }
         self.act(Act::History(change)).await.map(drop)
     }
 

@@ -53,8 +53,8 @@ pub(super) fn apply(
     Ok(Changed::Done)
 }
 
-/// Whether a span is older than a recovery. That may have lost logged changes, on which its later commits build (R2).
-pub fn is_void(read: &impl Rows, span: &RedoRow) -> Result<bool, FsError> {
+/// Whether a span is older than a recovery. The lost end of the log may have moved or sealed its replicas.
+pub fn is_recovered(read: &impl Rows, span: &RedoRow) -> Result<bool, FsError> {
     Ok(read
         .row::<RecoveredRow>(())?
         .is_some_and(|recovered| span.epoch < recovered.epoch))
@@ -73,11 +73,6 @@ pub(crate) fn replay(
     else {
         return Ok(());
     };
-    if is_void(txn, &span)? {
-        // The lost log may have sealed the replicas at any length, so only their measure can seal the block.
-        txn.delete::<RedoRow>(session);
-        return Ok(());
-    }
     for record in records {
         // A false record must not keep the session's files closed for ever.
         if !is_logged(txn, record)? && next_commit(txn, (session, &span), record)?.is_none() {
@@ -87,8 +82,9 @@ pub(crate) fn replay(
     }
     txn.delete::<RedoRow>(session);
     match txn.row::<BlockRow>(block)? {
-        // The session cannot seal it, because it does not know whether its last append counts.
-        Some(row) if row.state == BlockState::Open => {
+        // The session cannot seal it, because it does not know whether its last append counts. After a
+        // recovery only a measure can, because a shorter seal would make sealed replicas worthless.
+        Some(row) if row.state == BlockState::Open && !is_recovered(txn, &span)? => {
             seal::by_writer(txn, now, session, block, row.synced)
         }
         _ => Ok(()),
@@ -172,7 +168,10 @@ fn next_commit(
     let (Some((block, start, end)), Some(file)) = (record.place(), file) else {
         return Ok(None);
     };
-    let is_next = |row: BlockRow| row.state == BlockState::Open && row.synced == start;
+    // A marker may lie in between.
+    let is_next = |row: BlockRow| {
+        row.state == BlockState::Open && matches!(start.checked_sub(row.synced), Some(0 | 1))
+    };
     let fits = block == span.block
         && end <= BLOCK_BYTES_MAX
         && txn.row::<BlockRow>(block)?.is_some_and(is_next)

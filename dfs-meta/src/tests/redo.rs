@@ -139,7 +139,7 @@ fn nothing_passes_a_session_or_seals_its_block_during_a_span() {
 }
 
 #[test]
-fn after_a_recovery_only_the_session_can_log_its_commits() {
+fn a_replay_after_a_recovery_leaves_the_block_to_its_measure() {
     let mut bench = begun();
     let log_end = bench.index;
     bench.act(Act::Recover {
@@ -149,6 +149,6 @@ fn after_a_recovery_only_the_session_can_log_its_commits() {
     });
     assert!(accepts(&mut bench, Change::Redo(Redo::Log(record(0)))));
     replay(&mut bench, vec![record(1)]);
-    assert_eq!(state(&bench), (10, 1, BlockState::Open));
+    assert_eq!(state(&bench), (20, 2, BlockState::Open));
     assert!(accepts(&mut bench, Change::EndSession));
 }

@@ -17,6 +17,10 @@ pub const FILES_MAX: usize = 1024;
 /// The most pieces of a redo block that the log may lack.
 pub const UNLOGGED_PIECES_MAX: usize = 4096;
 
+/// The inode of a piece of one byte that is no commit. Its file offset is a position in the masters' log, on
+/// which the later commits build.
+pub const MARKER: InodeId = InodeId(0);
+
 /// The bit of [`Piece::sequence`] that ends a commit. The other bits are its time in nanoseconds.
 const LAST: u64 = 1 << 63;
 
@@ -56,10 +60,14 @@ pub fn mark(mtime: Timestamp, is_last: bool) -> Option<u64> {
 }
 
 impl Record {
-    /// The whole commits in contiguous pieces of a block. A crash may have torn the last one.
-    pub fn all_in(block: BlockId, pieces: &[Piece]) -> Vec<Record> {
+    /// The whole commits in contiguous pieces of a block. A crash may have torn the last one. They end at
+    /// the first [`MARKER`] whose position the log `lacks`.
+    pub fn all_in(block: BlockId, pieces: &[Piece], lacks: impl Fn(u64) -> bool) -> Vec<Record> {
         let (mut records, mut extents) = (Vec::new(), Vec::<Extent>::new());
-        for piece in pieces {
+        let pieces = pieces
+            .iter()
+            .take_while(|piece| piece.inode != MARKER || !lacks(piece.file_offset));
+        for piece in pieces.filter(|piece| piece.inode != MARKER) {
             let next = Extent {
                 file_offset: piece.file_offset,
                 len: piece.len,
@@ -115,7 +123,7 @@ mod tests {
             },
         ));
         let read = |count| {
-            let records = Record::all_in(block, &pieces[..count]).into_iter();
+            let records = Record::all_in(block, &pieces[..count], |_| false).into_iter();
             Vec::from_iter(
                 records.map(|one| (one.inode.0, one.mtime, one.extents.len(), one.place())),
             )
@@ -125,5 +133,16 @@ mod tests {
         assert_eq!([read(2), read(3)], [[first], [first]]);
         assert_eq!(read(4), [first, (3, mtime, 2, Some((block, 21, 41)))]);
         assert_eq!(mark(Timestamp::from_nanos(-1), true), None);
+        let mut marked = pieces.clone();
+        marked.insert(
+            2,
+            Piece {
+                inode: MARKER,
+                file_offset: 8,
+                ..pieces[1]
+            },
+        );
+        let count = |log_end| Record::all_in(block, &marked, |at| at > log_end).len();
+        assert_eq!([7, 8].map(count), [1, 2]);
     }
 }

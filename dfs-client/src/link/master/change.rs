@@ -382,7 +382,14 @@ impl Master {
                     tracing::warn!("deferred changes cannot be sent; retrying: {error}");
                 }
                 answer => {
-                    let reply = self.outcome((session, round), answer, stamp)?;
+                    let is_redo =
+                        |one: &Deferred| matches!(one.change, Change::Redo(_) | Change::Outbox(_));
+                    let reply = match answer {
+                        Ok(logged) if changes.iter().all(is_redo) => {
+                            self.repeatable_reply(logged, stamp)
+                        }
+                        answer => self.outcome((session, round), answer, stamp)?,
+                    };
                     let (index, now) = (reply.source.index, self.clock.monotonic());
                     self.lost.note_applied(index, &reply.answer, now);
 

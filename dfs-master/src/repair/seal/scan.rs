@@ -111,9 +111,7 @@ impl Sealing {
                     || repair.sessions.has_abandoned(session, block)?)
                     && !repair.jobs.lock().is_compaction_target(block);
                 let span = repair.reader.view_tables().row::<RedoRow>(session)?;
-                if span.is_some_and(|span| span.block == block)
-                    && (gone || repair.sessions.is_replay_stuck(session))
-                {
+                if span.is_some_and(|span| span.block == block) && gone {
                     // Its replay seals it (R5).
                     round.found.waiting.push(block);
                     continue;

@@ -1,7 +1,7 @@
 //! Kills a mount whose database commits through a redo block. The simulation covers the timing, and these
 //! tests the kernel and the identities.
 
-use super::{kill, three_lines};
+use super::{kill, leader, start, three_lines};
 use dfs_tests::cluster::{Machine, Machines};
 
 /// Appends numbered lines until the first error or the file `stop`, and notes each one that it has synced.
@@ -43,6 +43,61 @@ mod waiting_as_root {
         drop(writer);
         has_all_synced(&a, &c);
         assert!(count_replays([&a, &b, &c]) >= 1);
+    }
+
+    #[test]
+    fn a_recovery_of_the_former_leader_keeps_the_commits() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        let survivor = [&a, &b, &c]
+            .into_iter()
+            .find(|one| one.root().ends_with(leader(&a)))
+            .unwrap();
+        let writer = c.start(WRITER);
+        until_synced(&c, 300);
+        c.ok("kill -STOP $(pgrep -P $(< run/dfs/mount.pid))");
+        [&a, &b, &c].iter().for_each(|one| kill(one, "master"));
+        kill(&c, "mount");
+        drop(writer);
+        survivor.ok("dfs-master recover --alone --data $PWD/var/lib/dfs/master");
+        start(survivor, "master");
+        has_all_synced(&a, &c);
+    }
+
+    #[test]
+    fn a_replay_without_minions_is_an_alarm_and_refuses_a_snapshot() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        let writer = c.start(WRITER);
+        until_synced(&c, 300);
+        c.ok("kill -STOP $(pgrep -P $(< run/dfs/mount.pid))");
+        [&a, &b, &c].iter().for_each(|one| kill(one, "minion"));
+        kill(&c, "mount");
+        drop(writer);
+        a.until("grep replay_waits <(dfs status --json)");
+        a.fails("dfs snapshot create early", "last commits");
+        start(&b, "minion");
+        has_all_synced(&a, &c);
+        a.ok("dfs snapshot create late");
+        a.until("! grep replay_waits <(dfs status --json)");
+    }
+
+    #[test]
+    fn a_file_with_one_copy_holds_up_no_other_file() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        c.ok(
+            "cd mnt/dfs; mkdir kept; dfs policy set kept --copies 3; dfs policy set . --copies 1
+            echo text | dd of=kept/other conv=fsync",
+        );
+        let writer = c.start(&format!("exec 3>> mnt/dfs/kept/other; {WRITER}"));
+        until_synced(&c, 300);
+        ["mount", "minion"]
+            .iter()
+            .for_each(|daemon| kill(&c, daemon));
+        drop(writer);
+        a.ok("grep text mnt/dfs/kept/other; dfs snapshot create later");
+        assert_eq!(count_replays([&a, &b, &c]), 0);
     }
 
     #[test]
