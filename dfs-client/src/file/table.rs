@@ -281,7 +281,12 @@ impl Table {
     /// Makes a file unusable if it has no handle. Returns whether it has none.
     pub(crate) fn lose_if_idle(&self, file: &File) -> bool {
         let _no_new_handle = self.files.lock();
-        file.is_idle().then(|| file.lose()).is_some()
+        let is_idle = file.is_idle();
+        if is_idle {
+            file.state.lock().is_retired = true;
+            file.lose();
+        }
+        is_idle
     }
 
     /// Removes a lost file. Its handles fail, and a new open gets the current state.
@@ -310,7 +315,8 @@ fn review(core: &Core, file: &File) -> Need {
     if has_handle(file) {
         return Need::Handle;
     }
-    if !file.is_idle() {
+    // Only a file in the table learns of the backlog's delivery, which a flush may await.
+    if !file.is_idle() || file.state.lock().is_collected {
         return Need::Unsent;
     }
     file.give_back_stream();

@@ -62,6 +62,8 @@ pub(in crate::file) struct State {
     pub(in crate::file) round: u64,
     /// The backlog has changes of the file, so its content is unknown.
     pub(in crate::file) is_collected: bool,
+    /// The file is unusable only because it had no handle after that delivery.
+    pub(in crate::file) is_retired: bool,
     pub(in crate::file) mapping: Mapping,
     pub(in crate::file) buffered: Buffered,
     /// The buffer has bytes whose write has succeeded, if it is not empty.
@@ -142,6 +144,7 @@ impl File {
             origins: Origins::default(),
             errors: Errors::new(journal.clone()),
             is_collected: false,
+            is_retired: false,
             mapping: Mapping::Impossible,
             buffered: Buffered::Released,
             has_accepted: false,
@@ -411,7 +414,8 @@ impl File {
             )
             .await?;
         }
-        self.check_lost()
+        let checked = self.check_lost();
+        checked.or_else(|error| self.state.lock().is_retired.then_some(()).ok_or(error))
     }
 
     /// Waits until `done` holds, checking it at each progress notification. Fails if the master refuses

@@ -149,6 +149,24 @@ async fn bytes_without_minions_become_late_alone() {
 }
 
 #[tokio::test]
+async fn a_sync_outlasts_the_close_of_a_file_whose_bytes_are_late() {
+    let mut cluster = Cluster::simulated().await;
+    let (top, ours) = (strict(&cluster).await, cluster.client().await);
+    let (file, theirs) = (create(&ours, top, "file").await, cluster.client().await);
+    cluster.minions.pop().unwrap().stop().await;
+    file.write(None, DATA, false).await.unwrap();
+    let syncing = ours.clone();
+    let mut sync = tokio::spawn(async move { syncing.sync_all().await });
+    theirs.getattr(file.inode()).await.unwrap();
+    file.release();
+    timeout(5 * SECOND, &mut sync).await.unwrap_err();
+    require(&cluster, top, 2).await;
+    sync.await.unwrap().unwrap();
+    assert!(content(&theirs, file.inode()).await == DATA);
+    assert!(ours.waits(9).is_empty());
+}
+
+#[tokio::test]
 async fn no_change_queues_behind_a_close_under_a_strict_policy() {
     let mut cluster = Cluster::simulated().await;
     let (top, ours) = (strict(&cluster).await, writer(&cluster).await);
