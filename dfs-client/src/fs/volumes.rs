@@ -1,14 +1,15 @@
 //! The ownership of volumes, for container drivers.
 
 use super::Dfs;
-use crate::error::Error;
+use crate::{error::Error, link::ask};
 use dfs_proto::{
     error::FsError,
+    id::InodeId,
     volume::{Tenure, VolumeCall},
 };
 use futures::{StreamExt, TryStreamExt, stream};
 
-/// The most open files that a surrender examines at once.
+/// The most files that a surrender examines at once.
 const PROBES_MAX: usize = 128;
 
 impl Dfs {
@@ -26,7 +27,10 @@ impl Dfs {
                 self.core.master.drain_current().await?;
                 self.core.master.follow_backlog(&[volume]).await?;
             }
-            VolumeCall::Surrender(_) => self.lose_fenced_files().await?,
+            VolumeCall::Surrender(volume) => {
+                self.lose_fenced_files().await?;
+                self.close_losses(volume).await?;
+            }
         }
         self.core.master.volume(call).await
     }
@@ -48,6 +52,26 @@ impl Dfs {
                 Ok(_) | Err(Error::Refused(FsError::Stale(_)) | Error::HandleLost(_)) => Ok(()),
                 Err(error) => Err(error),
             }
+        });
+        probes.await
+    }
+
+    /// Keeps the losses in a lost volume from its next programs, as a power cut would. A database that gets an
+    /// error from its first `fsync` does not start.
+    async fn close_losses(&self, volume: InodeId) -> Result<(), Error> {
+        let master = &self.core.master;
+        // The fence does not cover the attributes of the directory itself.
+        master.lost.close(volume, self.now());
+        let inodes = stream::iter(master.lost.inodes()).map(Ok);
+        let probes = inodes.try_for_each_concurrent(PROBES_MAX, |inode| async move {
+            match ask!(master, "attributes", getattr(inode)).await {
+                Err(Error::Refused(FsError::Fenced(of))) if of == volume => {
+                    master.lost.close(inode, self.now())
+                }
+                Ok(_) | Err(Error::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+            Ok(())
         });
         probes.await
     }

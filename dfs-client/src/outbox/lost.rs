@@ -433,6 +433,18 @@ impl Losses {
         self.0.lock().losses.remove(&Some(inode));
     }
 
+    pub(crate) fn inodes(&self) -> Vec<InodeId> {
+        self.0.lock().losses.keys().flatten().copied().collect()
+    }
+
+    /// Reports a loss only to the handles that are open by `now`.
+    pub(crate) fn close(&self, inode: InodeId, now: Duration) {
+        if let Some(loss) = self.0.lock().losses.get_mut(&Some(inode)) {
+            (loss.is_reported, loss.opened_until) = (true, now);
+            loss.record = Recorded::default();
+        }
+    }
+
     /// Whether [`Losses::refute`] needs the inode's current attributes.
     pub(crate) fn is_in_doubt(&self, inode: InodeId) -> bool {
         let state = self.0.lock();

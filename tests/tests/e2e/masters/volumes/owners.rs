@@ -117,6 +117,8 @@ mod waiting_as_root {
         stop_container(&b);
         a.until("dfs volumes list > listed; ! grep fenced listed");
         has_only_the_synced_log(&a);
+        // A database that returns must not get the errors of its former life.
+        b.ok(&format!("dfs volumes take db; sync {DB}/log {DB}"));
     }
 
     #[test]
