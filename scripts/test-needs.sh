@@ -42,6 +42,11 @@ install_packages() {
     [ -z "${DFS_CI-}" ]
 }
 
+install_databases() {
+    { has mariadbd && compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null; } ||
+        install_packages postgresql mariadb-server-core mariadb-client-core
+}
+
 # The test runner. Debian 12 has no package. conda-forge's takes seconds; a build takes minutes, even
 # without optimisation. An installed runner serves if it is as new as .config/nextest.toml requires.
 install_runner() {

@@ -85,7 +85,7 @@ jobs:
           as_root() {
             sudo env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" "XDG_CACHE_HOME=$HOME/.cache" DFS_CI=1 "$@"
           }
-          as_root bash -ec '. scripts/test-needs.sh; install_packages postgresql'
+          as_root bash -ec '. scripts/test-needs.sh; install_databases'
           seed=$((GITHUB_RUN_NUMBER * 100000))
           case $PART in
             seeds) as_root DFS_SEED=$seed DFS_SEEDS=200 scripts/torture simulation ;;

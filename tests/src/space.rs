@@ -136,6 +136,17 @@ impl SmallDisk {
         &self.point
     }
 
+    /// Discards all that is not synced, as a power cut does. The disk's users must have been killed.
+    pub fn cut_power(&self) {
+        let point = &self.point;
+        // The open descriptor keeps the loop device.
+        shell::ok(&format!(
+            "PATH=$PATH:/sbin:/usr/sbin; device=$(findmnt -no SOURCE {point:?}); exec 3< $device
+             xfs_io -x -c shutdown {point:?}
+             until umount {point:?}; do sleep 0.02; done; mount $device {point:?}"
+        ));
+    }
+
     /// Fills the disk until `leave` bytes are free. Returns the ballast file, for later removal.
     pub fn fill(&self, leave: u64) -> PathBuf {
         let (free, _, _) = kernel::statfs(&self.point).expect("a mounted disk answers");

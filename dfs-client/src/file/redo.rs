@@ -31,6 +31,7 @@ use tokio::sync::oneshot;
 /// The most separate ranges of one commit.
 const SEGMENTS_MAX: usize = 64;
 /// The most pieces of one commit.
+#[expect(clippy::cast_possible_truncation, reason = "a few pieces")]
 pub(crate) const PIECES_MAX: usize = SEGMENTS_MAX + (RIDE_BYTES / PIECE_BYTES as u64) as usize;
 
 /// The dirty data of a file on its way to the redo block.

@@ -25,6 +25,8 @@ use std::time::Duration;
 /// How far the client's estimate of the master's time may be ahead.
 const LEAD_MAX: Duration = Duration::from_secs(1);
 
+type BlockEnd = (BlockId, u32);
+
 /// Applies a session's step. On an error the caller must discard the transaction.
 pub(super) fn apply(
     txn: &mut Txn<'_>,
@@ -163,7 +165,7 @@ fn next_commit(
     txn: &Txn<'_>,
     (session, span): (SessionId, &RedoRow),
     record: &Record,
-) -> Result<Option<(FileCommit, (BlockId, u32))>, FsError> {
+) -> Result<Option<(FileCommit, BlockEnd)>, FsError> {
     let (inode, file) = (record.inode, txn.row::<InodeRow>(record.inode)?);
     let (Some((block, start, end)), Some(file)) = (record.place(), file) else {
         return Ok(None);

@@ -16,7 +16,7 @@ mod room;
 mod snapshots;
 mod upgrade;
 mod upkeep;
-mod volumes;
+pub(crate) mod volumes;
 
 use dfs_tests::{
     cluster::Machine,
@@ -28,7 +28,7 @@ use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Starts an installed daemon again, as its unit would.
-fn start(machine: &Machine, daemon: &str) {
+pub(crate) fn start(machine: &Machine, daemon: &str) {
     let (program, words) = match daemon {
         "mount" => ("fuse", "--retry $PWD/mnt/dfs"),
         _ => (daemon, ""),
@@ -57,7 +57,7 @@ fn masters(from: &Machine) -> Vec<Value> {
     from.json("master list").as_array().expect("a list").clone()
 }
 
-fn leader(from: &Machine) -> String {
+pub(crate) fn leader(from: &Machine) -> String {
     let leader = masters(from)
         .into_iter()
         .find(|one| one["role"] == "leader");
@@ -68,7 +68,7 @@ fn leader(from: &Machine) -> String {
 }
 
 /// Waits for three healthy voters, and no other master.
-fn until_whole(from: &Machine) {
+pub(crate) fn until_whole(from: &Machine) {
     from.until(
         "dfs master list > listed; grep -q '3 of 3 answer' listed; test $(wc -l < listed) = 5",
     );
@@ -111,7 +111,7 @@ fn under_load<const N: usize>(mounts: [&Machine; N], round: u32, faults: impl Fn
 }
 
 /// Runs the README's three lines.
-fn three_lines(machines: [&Machine; 3]) {
+pub(crate) fn three_lines(machines: [&Machine; 3]) {
     let said = machines[0].ok("sudo dfs init");
     let lines = said
         .lines()

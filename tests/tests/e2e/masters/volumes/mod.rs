@@ -9,17 +9,17 @@ use serde_json::Value;
 
 const SERVE: &str =
     "setsid dfs volumes serve < /dev/null >> plugin.log 2>&1 & echo $! > plugin.pid";
-const DB: &str = "mnt/dfs/volumes/db";
+pub(crate) const DB: &str = "mnt/dfs/volumes/db";
 
 /// A call about the volume `db`.
-fn call(verb: &str, arguments: &str) -> String {
+pub(crate) fn call(verb: &str, arguments: &str) -> String {
     format!(
         "curl -sS --fail-with-body --unix-socket run/docker/plugins/dfs.sock \
          -d '{{\"Name\": \"db\" {arguments}}}' http://plugin/VolumeDriver.{verb}"
     )
 }
 
-fn enable(machine: &Machine) {
+pub(crate) fn enable(machine: &Machine) {
     machine.ok(&format!("dfs volumes enable; {SERVE}"));
     machine.until(&call("List", ""));
 }
