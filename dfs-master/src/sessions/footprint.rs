@@ -118,10 +118,7 @@ pub(crate) fn footprint(change: &Change) -> Footprint<'_> {
             closes: inodes,
             ..none.on_full_disk(Accepted)
         },
-        Change::EndSession => Footprint {
-            ends_session: true,
-            ..none.on_full_disk(Accepted)
-        },
+        Change::EndSession => end_session(),
         // Locks have no target to recall: the wait queues notify their waiters.
         Change::Lock { inode, .. } => Footprint {
             read_lease: Some(*inode),
@@ -141,6 +138,13 @@ pub(crate) fn footprint(change: &Change) -> Footprint<'_> {
         // A stale atime may stay cached. Otherwise each read would recall the file's attributes
         // from all other sessions.
         Change::Access { .. } | Change::Redo(Redo::Begin { .. }) => none,
+    }
+}
+
+fn end_session() -> Footprint<'static> {
+    Footprint {
+        ends_session: true,
+        ..Footprint::default().on_full_disk(OnFullDisk::Accepted)
     }
 }
 

@@ -143,20 +143,7 @@ impl Sealing {
             true => self.finish_round(repair, round),
             false => self.settling = round,
         }
-        if !steps.is_empty() {
-            // Orders may depend only on synced log entries.
-            repair.settled().await?;
-        }
-        // A block that cannot be sealed must not hold up the rest.
-        let mut first = Ok(());
-        for (block, step) in steps {
-            let taken = take(repair, block, step).await;
-            if matches!(taken, Err(FsError::Unavailable(_))) {
-                return taken;
-            }
-            first = first.and(taken);
-        }
-        first
+        take_all(repair, steps).await
     }
 
     /// Publishes a finished scan's findings and asks writers to seal.
@@ -212,6 +199,23 @@ impl Sealing {
         under_replicated.insert(block, since);
         now.saturating_sub(since) >= UNDER_REPLICATED_MAX
     }
+}
+
+async fn take_all(repair: &Repair, steps: Vec<(BlockId, Settling)>) -> Result<(), FsError> {
+    if !steps.is_empty() {
+        // Orders may depend only on synced log entries.
+        repair.settled().await?;
+    }
+    // A block that cannot be sealed must not hold up the rest.
+    let mut first = Ok(());
+    for (block, step) in steps {
+        let taken = take(repair, block, step).await;
+        if matches!(taken, Err(FsError::Unavailable(_))) {
+            return taken;
+        }
+        first = first.and(taken);
+    }
+    first
 }
 
 /// Whether an open block should be sealed early, since only sealed blocks can gain or drop
