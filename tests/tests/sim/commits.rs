@@ -6,7 +6,7 @@
 //! - R1, R3, R5: a reader finds each acknowledged record, and no page older than its last sync.
 //! - R2: in no state of the masters' tables is the data file ahead of the log. A snapshot has each record that
 //!   was acknowledged before it, and each one of which client 2 had heard.
-//! - R4: no record changes, and nothing becomes a conflict copy.
+//! - R4: no record changes, and nothing becomes a conflict copy, except for changes that were saved in an outage.
 
 use crate::{
     book::below,
@@ -17,7 +17,7 @@ use crate::{
     world::{Place, RESTART, World},
 };
 use dfs_client::{Dfs, Error, OpenFile, OpenHow, absence};
-use dfs_host::disk::Crash;
+use dfs_host::disk::{Crash, Disk};
 use dfs_master::leader::Leader;
 use dfs_meta::tables::{
     damage::Damage,
@@ -56,6 +56,8 @@ pub(crate) struct Commits {
     acknowledged: Cell<u64>,
     /// The last synced number of each page.
     pages: RefCell<[u64; PAGES]>,
+    /// Whether the writer was struck while its disk still had the changes that it saved in an outage.
+    may_have_stale_copy: Cell<bool>,
     /// The next work of client 2.
     errand: Cell<Option<Errand>>,
 }
@@ -291,7 +293,9 @@ pub(crate) async fn check(world: &World, dfs: &Dfs) {
         .masters
         .leader()
         .and_then(|leader| leader.reader.view_tables().row::<LateRow>(()).ok()?);
-    if let Some((_, what)) = late.unwrap_or_default().folders.first() {
+    if let Some((_, what)) = late.unwrap_or_default().folders.first()
+        && !world.commits.may_have_stale_copy.get()
+    {
         world
             .book()
             .violated(format!("R4: a lone writer has a conflict: {what}"));
@@ -341,6 +345,15 @@ pub(crate) fn strike_all(run: &mut Run, faults: &mut Faults) -> Option<()> {
             [Crash::Power, Crash::PowerAtWorst][below(2)],
         );
         tracing::info!(target: "sim", kind, "a commit is struck");
+        let disk = &world.machine(WRITER).disk;
+        if disk
+            .list("")
+            .expect("is listed")
+            .iter()
+            .any(|name| name.ends_with(".unsent"))
+        {
+            world.commits.may_have_stale_copy.set(true);
+        }
         match kind {
             0 => faults.stop_all(&mut run.sim, &[WRITER], Crash::Kill),
             1 => faults.stop_all(&mut run.sim, &[WRITER], how),
