@@ -5,7 +5,7 @@ use crate::{error::Error, link::ask};
 use dfs_proto::{
     error::FsError,
     id::InodeId,
-    volume::{Tenure, VolumeCall},
+    volume::{Standing, Tenure, VolumeCall},
 };
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -60,6 +60,10 @@ impl Dfs {
     /// error from its first `fsync` does not start.
     async fn close_losses(&self, volume: InodeId) -> Result<(), Error> {
         let master = &self.core.master;
+        let tenures = master.volume(VolumeCall::Inspect(volume)).await?;
+        if tenures.iter().all(|one| one.standing != Standing::Lost) {
+            return Ok(());
+        }
         // The fence does not cover the attributes of the directory itself.
         master.lost.close(volume, self.now());
         let inodes = stream::iter(master.lost.inodes()).map(Ok);
