@@ -6,7 +6,7 @@
 //! - R1, R3, R5: a reader finds each acknowledged record, and no page older than its last sync.
 //! - R2: in no state of the masters' tables is the data file ahead of the log. A snapshot has each record that
 //!   was acknowledged before it, and each one of which client 2 had heard.
-//! - R4: no record changes, and nothing becomes a conflict copy, except for changes that were saved in an outage.
+//! - R4: no record changes, and nothing becomes a conflict copy, except for changes that were saved without a lease.
 
 use crate::{
     book::below,
@@ -56,7 +56,7 @@ pub(crate) struct Commits {
     acknowledged: Cell<u64>,
     /// The last synced number of each page.
     pages: RefCell<[u64; PAGES]>,
-    /// Whether the writer was struck while its disk still had the changes that it saved in an outage.
+    /// Whether the writer lost power while its disk still had changes that it saved without a lease.
     may_have_stale_copy: Cell<bool>,
     /// The next work of client 2.
     errand: Cell<Option<Errand>>,
@@ -345,13 +345,8 @@ pub(crate) fn strike_all(run: &mut Run, faults: &mut Faults) -> Option<()> {
             [Crash::Power, Crash::PowerAtWorst][below(2)],
         );
         tracing::info!(target: "sim", kind, "a commit is struck");
-        let disk = &world.machine(WRITER).disk;
-        if disk
-            .list("")
-            .expect("is listed")
-            .iter()
-            .any(|name| name.ends_with(".unsent"))
-        {
+        let saved = world.machine(WRITER).disk.list("").expect("is listed");
+        if matches!(kind, 1 | 4..=7) && saved.iter().any(|name| name.ends_with(".unsent")) {
             world.commits.may_have_stale_copy.set(true);
         }
         match kind {
