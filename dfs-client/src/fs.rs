@@ -18,7 +18,6 @@ mod stalled;
 pub(crate) mod succession;
 mod volumes;
 
-use crate::tasks::save::Saver;
 use crate::{
     cache::{DiskCache, relatime},
     cache_holder::CacheHolder,
@@ -26,7 +25,7 @@ use crate::{
     file::{acquire, core::Core, draft, table::Table},
     link::{Reply, Session, Source, Wait},
     settings::Settings,
-    tasks,
+    tasks::{self, save::Saver},
 };
 use dfs_host::{clock::Clock, journal::Journal};
 use dfs_proto::{
@@ -34,7 +33,7 @@ use dfs_proto::{
     change::{Access, Change, Changed},
     error::FsError,
     id::InodeId,
-    session::watch::{Notices, Watch},
+    session::{Notices, Watch},
     view::Space,
     wire::Keyring,
 };

@@ -4,8 +4,7 @@
 
 use crate::{
     location::{Location, View},
-    private::Private,
-    scene::Scene,
+    scene::{Private, Scene},
     verdict::banner,
     views,
 };

@@ -10,12 +10,10 @@ mod document;
 mod location;
 mod parts;
 mod plot;
-mod private;
 mod scene;
-mod tiles;
 mod verdict;
 mod views;
 
 pub use document::{asset, render, render_failure};
 pub use location::{Location, View};
-pub use private::{Private, Removed, Tree};
+pub use scene::{Private, Removed, Tree};

@@ -12,17 +12,18 @@ pub use crate::tables::{
 };
 use crate::{
     blocks::{collect_garbage, fragmentation, replicas, retained, seal, space},
+    cold,
     command::{
         Act, Command, CompactionStep, Level, MarkChange, Measured, Outcome, Position, UseId,
     },
     fsck::fix,
-    history::{self, turns},
-    identity,
+    identity, late, machines,
     namespace::{open, session},
-    operate::{batch, operate, operate_in_part},
+    operate::{batch, lapse, operate, operate_in_part},
     policy, quota,
     reader::Reader,
     replies::{self, Admission},
+    snapshots::{self, turns},
     tables::{
         level,
         rows::{
@@ -31,15 +32,14 @@ use crate::{
         },
         txn::{Draft, Drafted, Rows, Tables, Txn},
     },
+    volumes,
 };
-use crate::{cold, machines, volumes};
-use crate::{late, operate::lapse};
-use dfs_proto::log::Chapter;
 use dfs_proto::{
     attr::FileKind,
     change::{Change, Changed},
     error::FsError,
     id::{BlockId, InodeId, SessionId},
+    log::Chapter,
     time::Timestamp,
 };
 use minions::{drain, own_minion, register};
@@ -357,7 +357,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         Act::Machines(change) => machines::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Cold(change) => cold::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Trust(actor, change) => identity::apply(txn, now, actor, change).map(Outcome::Audited),
-        Act::History(change) => history::apply(txn, now, change).map(|()| Outcome::Done),
+        Act::History(change) => snapshots::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Job(token, step) => turns::apply(txn, now, *token, step).map(|()| Outcome::Done),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
         Act::Change { .. } | Act::Batch(..) | Act::Hold(..) => unreachable!("these have tickets"),
@@ -408,7 +408,7 @@ fn seal_measured(
 }
 
 fn count(txn: &mut Txn<'_>, entries_max: u32) -> Result<Outcome, FsError> {
-    let more = policy::step::step(txn, entries_max)? == 0;
+    let more = policy::inherit::step(txn, entries_max)? == 0;
     Ok(Outcome::Counted { more })
 }
 

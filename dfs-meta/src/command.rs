@@ -7,18 +7,20 @@
 pub use crate::{
     blocks::{
         fragmentation::{MarkChange, Move, Visit},
-        news::ReplicaNews,
         retained::BackupChange,
         seal::Measured,
+        shards::ReplicaNews,
     },
     cold::ColdChange,
     fsck::Fix,
-    history::{HistoryChange, turns::JobStep},
     identity::TrustChange,
     machines::MachinesChange,
     quota::defaults::QuotaRuleChange,
-    tables::level::Level,
-    tables::rows::{PositionRow as Position, UseId, Wants},
+    snapshots::{HistoryChange, turns::JobStep},
+    tables::{
+        level::Level,
+        rows::{PositionRow as Position, UseId, Wants},
+    },
     volumes::change::{Claim, VolumeChange},
 };
 use dfs_proto::{

@@ -10,7 +10,6 @@ pub mod blocks;
 pub mod cold;
 pub mod command;
 pub mod fsck;
-pub mod history;
 #[cfg(any(test, fuzzing))]
 pub mod hostile;
 pub mod identity;
@@ -24,6 +23,7 @@ pub mod policy;
 pub mod quota;
 pub mod reader;
 pub mod replies;
+pub mod snapshots;
 pub mod tables;
 #[cfg(test)]
 mod tests;

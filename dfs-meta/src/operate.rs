@@ -4,15 +4,14 @@ pub mod batch;
 pub mod lapse;
 pub mod redo;
 
-use crate::namespace::outbox;
 use crate::{
-    blocks::{allocate, commit, range, seal, truncate},
+    blocks::{commit, range, seal, truncate},
     command::Grant,
-    history::trash,
     locks,
-    namespace::{acl, link, lookup, make, open, rename, session, setattr, unlink, xattr},
+    namespace::{acl, link, lookup, make, open, outbox, rename, session, setattr, xattr},
     policy::blocks::want,
     quota::account::Growth,
+    snapshots::trash,
     tables::{
         rows::InodeRow,
         txn::{Rows, Txn},
@@ -178,8 +177,8 @@ fn names(
             parent,
             name,
         } => link::link(txn, now, *inode, (*parent, name), false),
-        Change::Unlink { parent, name } => unlink::unlink(txn, now, *parent, name),
-        Change::Rmdir { parent, name } => unlink::rmdir(txn, now, *parent, name, None),
+        Change::Unlink { parent, name } => link::unlink(txn, now, *parent, name),
+        Change::Rmdir { parent, name } => link::rmdir(txn, now, *parent, name, None),
         Change::Remove {
             parent,
             name,
@@ -188,8 +187,8 @@ fn names(
         } => {
             trash::before_removal(txn, now, (*parent, name), remover)?;
             match is_directory {
-                true => unlink::rmdir(txn, now, *parent, name, Some(remover)),
-                false => unlink::unlink_by(txn, now, *parent, name, Some(remover)),
+                true => link::rmdir(txn, now, *parent, name, Some(remover)),
+                false => link::unlink_by(txn, now, *parent, name, Some(remover)),
             }
         }
         _ => unreachable!("the caller sends only changes of names"),
@@ -366,7 +365,7 @@ fn place(
     else {
         return Err(no_grant("block"));
     };
-    let place = allocate::allocate(txn, session, *block, replicas, *wants)?;
+    let place = seal::allocate(txn, session, *block, replicas, *wants)?;
     // The file's policy may have changed since the grant. A deleted file gets no more bytes.
     if let Some(row) = txn.row::<InodeRow>(inode)? {
         want(txn, *block, row.policy)?;

@@ -4,9 +4,9 @@
 
 use crate::{
     blocks::{retained, uses::Use},
-    history, identity,
+    identity,
     namespace::acl::List,
-    policy, quota,
+    policy, quota, snapshots,
     tables::{
         damage::Damage,
         key::{Key, KeyBytes, all},
@@ -231,7 +231,7 @@ pub fn check(read: &impl Rows) -> Result<Vec<Violation>, Damage> {
     found.extend(quota::oracle::audit(read)?.into_iter().map(Violation));
     found.extend(identity::violations(read)?.into_iter().map(Violation));
     found.extend(policy::rules::audit(read)?.into_iter().map(Violation));
-    found.extend(history::violations(read)?.into_iter().map(Violation));
+    found.extend(snapshots::violations(read)?.into_iter().map(Violation));
     Ok(found)
 }
 

@@ -2,25 +2,27 @@
 //!
 //! Each call sees the tables between two log entries, and may wait for the disk.
 
-pub use crate::tables::rows::{
-    BlockRow, BlockState, KeyNumberRow, MinionRow, QuotaRow, RecoveredRow as Recovered,
-    ReplicaHealth, ReservedInodesRow, ScatteredRow, SessionRow, Stretch, TotalsRow as Totals,
-    Wants,
-};
 pub use crate::{
     blocks::{
         collect_garbage::is_due,
         fragmentation::{Holes, RANGES_MAX, Runs, Taken, moves, search, splits_clones},
         marks, retained,
     },
-    history::index,
-    tables::txn::{Image, Stored},
+    snapshots::index,
+    tables::{
+        rows::{
+            BlockRow, BlockState, KeyNumberRow, MinionRow, QuotaRow, RecoveredRow as Recovered,
+            ReplicaHealth, ReservedInodesRow, ScatteredRow, SessionRow, Stretch,
+            TotalsRow as Totals, Wants,
+        },
+        txn::{Image, Stored},
+    },
 };
 use crate::{
     blocks::{fragmentation, space},
     command::Position,
     locks,
-    namespace::{lookup, readdir, xattr},
+    namespace::{lookup, xattr},
     quota::query,
     tables::{
         damage::Damage,
@@ -224,7 +226,7 @@ impl Reader {
     ) -> Result<Logged<Listing>, FsError> {
         let limit = usize::try_from(limit.max(1)).expect("32 bits");
         self.lent(
-            |view| readdir::readdir(view, inode, after, limit, attrs),
+            |view| lookup::readdir(view, inode, after, limit, attrs),
             lend,
         )
     }

@@ -2,7 +2,7 @@
 //!
 //! Each replica has its own key and HMAC, so a minion cannot forge a capability for another one.
 
-use crate::{identity::principal::IdentityId, secret::Secret};
+use crate::{identity::certificate::IdentityId, secret::Secret};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 use std::{fmt, ops::Range, sync::OnceLock};

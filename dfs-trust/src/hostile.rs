@@ -5,12 +5,11 @@ use crate::{
     capability::{Capability, Right, Terms},
     files::{Invalid, Sections},
     identity::{
-        certificate::{Certificate, Certificates, Peer},
+        certificate::{Certificate, Certificates, IdentityId, Peer, Principal, Role},
         credentials::Credentials,
         key::PrivateKey,
-        principal::{IdentityId, Principal, Role},
     },
-    tls::config::{WallClock, anonymous_config},
+    tls::{WallClock, anonymous_config},
     token::Token,
 };
 use std::sync::LazyLock;

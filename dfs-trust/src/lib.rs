@@ -24,15 +24,13 @@ pub use authority::{
 pub use capability::{BlockKey, BlockKeys, Capability, Refusal, Right, Terms};
 pub use files::{DRAFT_PREFIX, FileError, FileProblem, Invalid, replace_file, write_private};
 pub use identity::{
-    certificate::{Certificate, Certificates, Generation, Peer},
+    certificate::{
+        Certificate, Certificates, Generation, IdentityId, Peer, Principal, Role, UnknownRole,
+    },
     credentials::{Credentials, Holding},
     key::{KeyHash, KeyRequest, PrivateKey, PublicKey},
-    principal::{IdentityId, Principal, Role, UnknownRole},
 };
 pub use rustls;
 pub use secret::{JoinSecret, Secret};
-pub use tls::{
-    config::{Expected, WallClock, anonymous_config},
-    verifier::{OtherFilesystem, explain},
-};
+pub use tls::{Expected, OtherFilesystem, WallClock, anonymous_config, explain};
 pub use token::{BadToken, Token};

@@ -5,7 +5,7 @@ use dfs_meta::{
     apply::{Machine, Settings, Storage},
     tables::{
         key::{Key, all},
-        past::versions,
+        snapshot::versions,
         version::End,
     },
 };

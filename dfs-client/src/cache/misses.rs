@@ -6,7 +6,7 @@
 use dfs_proto::{
     attr::FileKind,
     id::InodeId,
-    session::{acquire::Acquired, distance::NAMED_MAX},
+    session::acquire::{Acquired, NAMED_MAX},
     view::Cookie,
 };
 use lru::LruCache;

@@ -9,7 +9,7 @@ use dfs_proto::{
     extent::FileRange,
     id::{InodeId, SessionId},
     service::MasterClient,
-    session::space::{Scope, SpaceGrant, SpaceRequest},
+    session::{Scope, SpaceGrant, SpaceRequest},
 };
 use parking_lot::Mutex;
 use std::{

@@ -2,8 +2,7 @@
 
 use crate::{
     parts::{badge, command, long_table, remark, section, table, text},
-    private::{Private, Removed},
-    scene::Scene,
+    scene::{Private, Removed, Scene},
 };
 use dfs_host::{
     report::{Health, count, moment, shell_word, snapshot_time, span, thousands},

@@ -6,7 +6,7 @@ mod growth;
 mod history;
 mod machines;
 mod overview;
-mod space;
+pub(crate) mod space;
 mod volumes;
 
 pub(crate) use activity::activity;

@@ -1,6 +1,5 @@
 //! Settings: one clap struct for each program, filled from flags, environment and a TOML file.
 
-mod edit;
 mod error;
 mod file;
 pub mod identity;
@@ -10,9 +9,8 @@ mod report;
 mod units;
 mod values;
 
-pub use edit::SettingsFile;
 pub use error::{SettingsError, WRONG};
-pub use file::read_text;
+pub use file::{SettingsFile, read_text};
 pub use load::{
     AS_OPTIONS, Pinned, in_option, load, load_pinned, try_load, try_load_text, with_variables,
 };

@@ -1,15 +1,20 @@
 //! Dispatches the calls of the trust and join services.
 
-use super::{external, join, revoke, rights};
-use super::{rejoin, revoke::Terms};
+use super::{
+    external, join, rejoin,
+    revoke::{self, Terms},
+    rights,
+};
 use crate::{
     leader::Leader,
     machines::links,
     trust::{Access, init, renewal},
 };
 use dfs_host::task;
-use dfs_meta::command::MachinesChange;
-use dfs_meta::identity::{TrustChange, audit_log};
+use dfs_meta::{
+    command::MachinesChange,
+    identity::{self, TrustChange},
+};
 use dfs_proto::{
     error::FsError,
     service::{
@@ -18,10 +23,8 @@ use dfs_proto::{
     },
     wire::Listener,
 };
-use dfs_trust::{Certificates, Holding, IdentityId, Issuer, Principal, Secret};
-use dfs_trust::{JoinSecret, Role};
-use std::sync::Arc;
-use std::time::Duration;
+use dfs_trust::{Certificates, Holding, IdentityId, Issuer, JoinSecret, Principal, Role, Secret};
+use std::{sync::Arc, time::Duration};
 use tarpc::context::Context;
 use tokio::sync::mpsc;
 
@@ -216,7 +219,7 @@ impl Trust for TrustService {
 
     async fn audit(self, _: Context, after: u64, limit: u32) -> Result<Vec<AuditEntry>, FsError> {
         let limit = limit.min(AUDIT_ENTRIES_PER_ANSWER_MAX) as usize;
-        Ok(audit_log::page(
+        Ok(identity::audit_page(
             &self.leader.reader.view_tables(),
             after,
             limit,

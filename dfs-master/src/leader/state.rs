@@ -16,9 +16,8 @@ use crate::{
     standby::StandbyState,
     trust::TrustState,
 };
-use dfs_meta::history::space::USEFUL_BYTES_MIN;
-use dfs_proto::service::Reach;
-use dfs_proto::{block::Copies, error::FsError, view::Space};
+use dfs_meta::snapshots::space::USEFUL_BYTES_MIN;
+use dfs_proto::{block::Copies, error::FsError, service::Reach, view::Space};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The state that the services and the ticks share.

@@ -5,7 +5,7 @@
 
 use super::state::Leadership;
 use bytes::Bytes;
-use dfs_meta::{history::index, reader::Reader};
+use dfs_meta::{reader::Reader, snapshots::index};
 use dfs_proto::{
     attr::FileKind,
     error::FsError,

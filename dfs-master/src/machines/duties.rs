@@ -2,10 +2,12 @@
 
 use crate::{leader::Leader, repair::last_copies::NAMES_MAX};
 use dfs_host::report::Problem;
-use dfs_meta::history::space::path_of;
-use dfs_meta::tables::{
-    rows::{EpochTimesRow, FactsRow, HistoryRow, PinsRow},
-    txn::Rows,
+use dfs_meta::{
+    snapshots::space::path_of,
+    tables::{
+        rows::{EpochTimesRow, FactsRow, HistoryRow, PinsRow},
+        txn::Rows,
+    },
 };
 use dfs_proto::service::Alarm;
 use std::time::Duration;

@@ -104,7 +104,7 @@ impl Upkeep {
             return Ok(());
         };
         if std::mem::replace(&mut self.revocations_at, group.applied()) != self.revocations_at {
-            let all = identity::all(&group.reader().view_tables())?.into_iter();
+            let all = identity::identities(&group.reader().view_tables())?.into_iter();
             let revoked = all
                 .filter(|(_, row)| (row.role, row.state) == (Role::Master, IdentityState::Revoked));
             *member.revoked.lock() = revoked.map(|(identity, _)| identity).collect();

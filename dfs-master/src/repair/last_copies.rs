@@ -5,7 +5,7 @@
 use super::state::Repair;
 use crate::{leader_base::paths, minions::Member, paged};
 use dfs_host::report::{last_copies_lines, printable};
-use dfs_meta::{cold::Form, history::space::path_of, reader::ReplicaHealth};
+use dfs_meta::{cold::Form, reader::ReplicaHealth, snapshots::space::path_of};
 use dfs_proto::{
     error::FsError,
     id::{BlockId, InodeId, MinionId},

@@ -1,12 +1,11 @@
 //! The master's admin RPC service, called by the `dfs` command.
 
 use super::{facts::TRIAL_AGE_MAX, overview::AdminService};
-use crate::machines::{self, absence, mounts};
-use crate::paged;
 use crate::{
     fsck::{blocks, tables},
     leader_base::paths,
-    members,
+    machines::{self, absence, mounts},
+    members, paged,
     repair::{cold, last_copies, losses, policies, retire},
     sessions::inquiry,
     snapshots::{offsite, pins, requests, undo, usage},
@@ -14,11 +13,10 @@ use crate::{
     standby::stream,
 };
 use bytes::Bytes;
-use dfs_meta::machines::{MachinesChange, events};
-use dfs_meta::{command::BackupChange, history::space::SpaceChange};
-use dfs_proto::service::{
-    ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fact, Facts, Fleet,
-    Hindrances, Holders, LastCopies, Leave, LossCursor, LostFiles, QuotaRule, Removals, Wanted,
+use dfs_meta::{
+    command::BackupChange,
+    machines::{MachinesChange, events},
+    snapshots::space::SpaceChange,
 };
 use dfs_proto::{
     activity::{Overview, UserLoad},
@@ -30,10 +28,12 @@ use dfs_proto::{
     minion::DiskNote,
     name::Name,
     service::{
-        Admin, Asker, BlockRecord, CauseSpace, DiffPage, DiffRequest, DirectorySpace, Erasing,
-        Eviction, GroupStatus, Offsite, OffsiteChange, OffsiteDetails, PastEntries, PolicyStatus,
-        QuotaStatus, Retention, SnapshotSpace, Snapshots, Status, Subject, TablesCheck,
-        TablesCheckRequest, UndoAnswer, UndoRequest, UsagePart, UsageRequest,
+        Admin, Asker, BlockRecord, CauseSpace, ClusterEvent, ColdRule, ColdSetting, Condition,
+        DiffPage, DiffRequest, DirectorySpace, EVENTS_PER_ANSWER_MAX, Erasing, Eviction, Fact,
+        Facts, Fleet, GroupStatus, Hindrances, Holders, LastCopies, Leave, LossCursor, LostFiles,
+        Offsite, OffsiteChange, OffsiteDetails, PastEntries, PolicyStatus, QuotaRule, QuotaStatus,
+        Removals, Retention, SnapshotSpace, Snapshots, Status, Subject, TablesCheck,
+        TablesCheckRequest, UndoAnswer, UndoRequest, UsagePart, UsageRequest, Wanted,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},

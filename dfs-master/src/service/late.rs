@@ -194,7 +194,8 @@ impl Leader {
                 .ok()?
                 .get(&home)?,
         );
-        let is_indexed = dfs_meta::history::index::is_complete(&self.reader.view_tables()).ok()?;
+        let is_indexed =
+            dfs_meta::snapshots::index::is_complete(&self.reader.view_tables()).ok()?;
         // Without the index, the search for a file's name reads the checkpoint.
         let search = async {
             if !is_indexed {

@@ -10,7 +10,6 @@ use dfs_meta::{
     quota::query,
     tables::txn::View as TablesView,
 };
-use dfs_proto::session::late::{Late, SetAside};
 use dfs_proto::{
     activity::{ActivityReport, Users},
     attr::Attr,
@@ -21,12 +20,11 @@ use dfs_proto::{
     name::Name,
     service::{Master, PastAnswer, PastRequest, Taken},
     session::{
-        BadReplica, Events, Holdings, LockHeld, LockWish, SessionGrant, SessionHello,
-        acquire::{Acquired, Acquisition},
+        BadReplica, Events, Holdings, LockHeld, LockWish, Notices, SessionGrant, SessionHello,
+        SpaceGrant, SpaceRequest, Watch,
+        acquire::{Acquired, Acquisition, Distances, EpochTimes, Survey},
         batch::Deferred,
-        distance::{Distances, EpochTimes, Survey},
-        space::{SpaceGrant, SpaceRequest},
-        watch::{Notices, Watch},
+        late::{Late, SetAside},
     },
     view::{Cookie, Layout, Listing, Permissions, Space, View},
     volume::{Tenure, VolumeCall},

@@ -2,7 +2,7 @@
 
 use super::caller::MasterService;
 use crate::{paged, snapshots::pins};
-use dfs_meta::history::read;
+use dfs_meta::snapshots::read;
 use dfs_proto::{
     change::Logged,
     error::FsError,

@@ -7,16 +7,16 @@ use crate::{leader_base::Leadership, paged};
 use dfs_host::paging;
 use dfs_meta::{
     command::{Act, Command, Grant},
-    history::read,
     namespace::lookup,
     reader::Reader,
+    snapshots::read,
 };
 use dfs_proto::{
     change::Change,
     error::FsError,
     id::InodeId,
     service::MasterRequest as Call,
-    session::{acquire::ACQUIRED_MAX, batch::BATCH_CHANGES_MAX, late::Step, watch::ADDED_MAX},
+    session::{ADDED_MAX, acquire::ACQUIRED_MAX, batch::BATCH_CHANGES_MAX, late::Step},
     time::Timestamp,
     view::ENTRIES_PER_ANSWER_MAX,
 };

@@ -2,7 +2,7 @@
 
 use super::caller::MasterService;
 use dfs_meta::{
-    namespace::readdir::readdir,
+    namespace::lookup::readdir,
     quota::account,
     tables::{
         rows::InodeRow,
@@ -15,10 +15,7 @@ use dfs_proto::{
     change::Logged,
     error::FsError,
     id::{InodeId, SessionId},
-    session::{
-        acquire::Acquired,
-        distance::{NAMED_MAX, SURVEYED_MAX, Survey},
-    },
+    session::acquire::{Acquired, NAMED_MAX, SURVEYED_MAX, Survey},
 };
 use std::collections::VecDeque;
 

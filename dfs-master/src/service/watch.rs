@@ -5,13 +5,13 @@ use crate::{
     paged,
     sessions::watchers::{Pending, Search},
 };
-use dfs_meta::{history::index, reader::Reader};
+use dfs_meta::{reader::Reader, snapshots::index};
 use dfs_proto::{
     attr::FileKind,
     error::FsError,
     id::{InodeId, SessionId},
     name::Name,
-    session::watch::{Notices, Watch},
+    session::{Notices, Watch},
 };
 use std::collections::{BTreeMap, BTreeSet};
 

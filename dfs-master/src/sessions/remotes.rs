@@ -2,7 +2,7 @@
 
 use dfs_proto::{
     id::{InodeId, MinionId, SessionId},
-    session::distance::{Distances, NAMED_MAX},
+    session::acquire::{Distances, NAMED_MAX},
 };
 use std::{collections::BTreeMap, time::Duration};
 

@@ -192,7 +192,7 @@ impl Sessions {
 
     /// Ends the write leases of a session's earlier process, unless they protect its unsent changes.
     pub(crate) fn note_reset(&self, session: SessionId) -> Result<(), FsError> {
-        if dfs_meta::history::late_pins::has(&self.reader.view_tables(), session)? {
+        if dfs_meta::snapshots::late_pins::has(&self.reader.view_tables(), session)? {
             return Ok(());
         }
         let open = self.reader.opens(session, InodeId(0), usize::MAX)?;

@@ -2,9 +2,9 @@
 
 use super::{leases::NO_SESSION, state::Sessions};
 use dfs_meta::{
-    history::index,
     quota::account,
     reader::Reader,
+    snapshots::index,
     tables::{ancestors::ancestors, rows::InodeRow, txn::Rows},
 };
 use dfs_proto::{

@@ -5,7 +5,7 @@
 
 use dfs_proto::{
     id::{InodeId, SessionId},
-    session::watch::{WATCHED_MAX, Watch},
+    session::{WATCHED_MAX, Watch},
     time::Timestamp,
     view::Cookie,
 };

@@ -1,7 +1,7 @@
 //! The trees on which undos, clones and forgets are working. Only those that overlap wait for each other.
 
 use dfs_host::threads;
-use dfs_meta::{history::reach::Reach, reader::Reader};
+use dfs_meta::{reader::Reader, snapshots::job::Reach};
 use dfs_proto::{error::FsError, service::Subject};
 use std::{
     sync::{

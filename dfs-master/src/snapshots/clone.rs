@@ -3,8 +3,8 @@
 use super::state::SnapshotState;
 use crate::space::{INODE_BYTES_MIN, Room};
 use dfs_meta::{
-    history::retention::PAUSE_PERCENT,
     reader::Reader,
+    snapshots::retention::PAUSE_PERCENT,
     tables::rows::{Cloning, Job},
 };
 use dfs_proto::{

@@ -6,8 +6,8 @@ use super::{
 };
 use dfs_host::report::snapshot_time;
 use dfs_meta::{
-    history::diff::{Comparison, PRESENT, Side},
     reader::Reader,
+    snapshots::diff::{Comparison, PRESENT, Side},
 };
 use dfs_proto::{
     error::FsError,

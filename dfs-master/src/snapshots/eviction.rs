@@ -11,10 +11,10 @@ use super::{
 use crate::space::{Tier, total_and_free, writable};
 use dfs_meta::{
     command::{Act, VolumeChange},
-    history::space::{
+    reader::Reader,
+    snapshots::space::{
         self, Floor, Held, Need, SpaceChange, Survey, USEFUL_BYTES_MIN, for_quota, for_space,
     },
-    reader::Reader,
     tables::{
         rows::{IndexRow, QuotaRow},
         txn::Rows,

@@ -10,12 +10,12 @@ use super::{
 use crate::space::INODE_BYTES_MIN;
 use dfs_meta::{
     command::{Act, HistoryChange, JobStep},
-    history::{
+    reader::Reader,
+    snapshots::{
         Restore, job, partial_name,
         plan::{Plan, aim},
         turns,
     },
-    reader::Reader,
     tables::rows::{Job, Running},
 };
 use dfs_proto::{

@@ -6,7 +6,7 @@ use dfs_host::{
     task,
 };
 use dfs_meta::{
-    history::pins::PinChange,
+    snapshots::pins::PinChange,
     tables::{rows::OffsiteRow, txn::Rows},
 };
 use dfs_proto::{

@@ -5,8 +5,8 @@ use crate::folder;
 use dfs_host::report::{Problem, is_snapshot_time};
 use dfs_meta::{
     command::HistoryChange,
-    history::pins::{self, PinChange},
     reader::Reader,
+    snapshots::pins::{self, PinChange},
     tables::{rows::PinsRow, txn::Rows},
 };
 use dfs_proto::{

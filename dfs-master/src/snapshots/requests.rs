@@ -8,8 +8,7 @@ use super::{
 use dfs_host::{report::Problem, task};
 use dfs_meta::{
     command::{Act, HistoryChange},
-    history::{
-        earlier,
+    snapshots::{
         forget::{Search, Step},
         pins, query,
     },
@@ -179,7 +178,8 @@ pub(crate) async fn forget_as(
         let view = reader.view_tables();
         let mut places = query::places(&view, &asker, directory)?;
         if !path.is_empty() {
-            places = earlier::directories(&view, asker.root, &[&asker.path[..], &path].concat())?;
+            places =
+                query::earlier_directories(&view, asker.root, &[&asker.path[..], &path].concat())?;
         }
         Ok((places, asker))
     });

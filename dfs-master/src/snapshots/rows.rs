@@ -5,7 +5,7 @@ use crate::{sessions::stuck, space::Room};
 use dfs_host::report::evicted;
 use dfs_meta::{
     command::{Act, HistoryChange},
-    history::{
+    snapshots::{
         pins::PinChange,
         retention::{LOW_PERCENT, PAUSE_PERCENT},
         space::{SpaceChange, path_of},
@@ -18,8 +18,7 @@ use dfs_meta::{
 use dfs_proto::{
     error::FsError,
     id::InodeId,
-    service::OffsiteChange,
-    service::{Actor, Eviction, EvictionCause, SnapshotSpace, Snapshots},
+    service::{Actor, Eviction, EvictionCause, OffsiteChange, SnapshotSpace, Snapshots},
 };
 
 impl SnapshotState {

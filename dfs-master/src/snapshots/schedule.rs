@@ -4,7 +4,7 @@ use super::{offsite, pace::Pace, pins, shedding::Shedder, state::SnapshotState};
 use crate::folder;
 use dfs_meta::{
     command::HistoryChange,
-    history::{expiry::Sweep, pins::PinChange, retention::squeezed},
+    snapshots::{expiry::Sweep, pins::PinChange, retention::squeezed},
     tables::{
         key::all,
         level::{self, Level},
@@ -106,7 +106,7 @@ impl Schedule {
         pins::review(snapshots).await?;
         let history = snapshots.history_rows()?.0;
         let has_expired = self.sweep.is_due(&snapshots.reader.view_tables())?;
-        let retained = dfs_meta::history::pins::retained(
+        let retained = dfs_meta::snapshots::pins::retained(
             &snapshots.reader.view_tables(),
             &history,
             history.retention,

@@ -3,7 +3,7 @@
 use super::{pace::Pace, state::SnapshotState};
 use crate::space::{Room, is_full_alone};
 use dfs_meta::{
-    history::space::{Census, SpaceChange},
+    snapshots::space::{Census, SpaceChange},
     tables::{key::all, txn::Rows},
 };
 use dfs_proto::{error::FsError, id::InodeId, service::EvictionCause};

@@ -9,7 +9,7 @@ use crate::{
     space::SpaceState,
     trust::TrustState,
 };
-use dfs_meta::history::diff::Comparison;
+use dfs_meta::snapshots::diff::Comparison;
 use dfs_proto::{
     error::FsError,
     service::{DiffRequest, Erasing, OffsiteProgress, UndoAnswer},

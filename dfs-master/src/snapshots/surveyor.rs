@@ -7,7 +7,7 @@ use super::{
     schedule::{SLICE, STEPS_MAX},
     state::SnapshotState,
 };
-use dfs_meta::history::space::{Basis, Outline, Survey};
+use dfs_meta::snapshots::space::{Basis, Outline, Survey};
 use dfs_proto::{error::FsError, id::InodeId};
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use super::{
 use dfs_host::task;
 use dfs_meta::{
     command::{Act, JobStep},
-    history::{job, turns},
+    snapshots::{job, turns},
     tables::{
         rows::{JobsRow, UndoRow, UndoneRow},
         txn::Rows,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dfs_host::threads;
 use dfs_meta::{
     command::{Act, HistoryChange},
-    history::space::{SpaceChange, by_cause, by_directory},
+    snapshots::space::{SpaceChange, by_cause, by_directory},
 };
 use dfs_proto::{
     error::FsError,

@@ -14,14 +14,10 @@ use dfs_meta::{
 use dfs_proto::{
     change::{Change, Changed, CommitBytes, FileCommit, Ticket},
     error::FsError,
-    extent::Extent,
-    extent::FileRange,
+    extent::{Extent, FileRange},
     id::{DiskId, InodeId, SessionId},
     minion::DiskState,
-    session::{
-        Event,
-        space::{Scope, SpaceGrant, SpaceRequest},
-    },
+    session::{Event, Scope, SpaceGrant, SpaceRequest},
     view::Content,
 };
 use std::{collections::BTreeMap, time::Duration};

@@ -17,7 +17,7 @@ use super::{capacity::Tier, shortage::Shortage};
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
-    session::space::{Scope, SpaceGrant},
+    session::{Scope, SpaceGrant},
 };
 use std::{
     collections::{BTreeMap, VecDeque},

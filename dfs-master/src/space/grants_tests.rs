@@ -7,7 +7,7 @@ use super::{
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
-    session::space::{Scope, SpaceGrant},
+    session::{Scope, SpaceGrant},
 };
 use proptest::prelude::*;
 use std::time::Duration;

@@ -100,7 +100,7 @@ impl TrustState {
         let _refreshing = self.refreshing.lock();
         let (security, rows) = {
             let view = self.reader.view_tables();
-            (view.row::<SecurityRow>(())?, identity::all(&view)?)
+            (view.row::<SecurityRow>(())?, identity::identities(&view)?)
         };
         let mut known = self.known.write();
         known.security = security;

@@ -7,8 +7,8 @@ use dfs_host::report::{Problem, printable};
 use dfs_meta::{
     reader::Reader,
     tables::{
-        past::Past,
         rows::{DirentRow, Exclusion, HistoryRow, InodeRow, QuotaRow, Snapshot, VolumeRow},
+        snapshot::Past,
         txn::Rows,
     },
     volumes::rows,

@@ -3,7 +3,7 @@
 use crate::kit::{MIB, SOON, World, change, make, name, open, service_of};
 use dfs_host::disk::{Disk, SimulatedDisk};
 use dfs_master::service::{AdminService, MasterService};
-use dfs_meta::history::turns::running;
+use dfs_meta::snapshots::turns::running;
 use dfs_proto::{
     change::{Change, Make},
     error::FsError,

@@ -9,7 +9,7 @@ mod stream;
 use bytes::Bytes;
 use dfs_meta::{
     apply::{Machine, Settings, Storage},
-    history::index,
+    snapshots::index,
     tables::{
         key::{EndingId, Key, KeyRange, LinkId, all},
         row::{self, Row},

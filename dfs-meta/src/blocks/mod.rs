@@ -3,15 +3,12 @@
 //! Every function changes rows inside a transaction and depends only on its arguments. The
 //! invariants D1 to D8 are enforced here.
 
-pub mod allocate;
 pub mod collect_garbage;
 pub mod commit;
-pub mod cut;
 pub mod extents;
 pub mod fragmentation;
 pub mod inline;
 pub mod marks;
-pub mod news;
 pub mod range;
 pub mod replicas;
 pub mod retained;

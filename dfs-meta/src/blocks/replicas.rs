@@ -1,7 +1,8 @@
 //! Applies replica reports from minions to block rows.
 
+use super::shards::ReplicaNews;
 use crate::{
-    blocks::{collect_garbage, news::ReplicaNews, shards},
+    blocks::{collect_garbage, shards},
     tables::{
         level::{self, Level},
         rows::{BlockRow, BlockState, ReplicaHealth, WritingRow},

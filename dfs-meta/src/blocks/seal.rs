@@ -1,15 +1,17 @@
-//! Seals blocks at a final length, given by the writer or measured on the replicas.
+//! Allocates a block for a session, and seals it at the length that the writer gives or the replicas have.
 
+use super::truncate;
 use crate::{
-    blocks::{collect_garbage, cut, space, uses},
+    blocks::{collect_garbage, space, uses},
     namespace::outbox,
     tables::{
         key::{Key, all},
-        rows::{BlockRow, BlockState, ReplicaHealth, UseId, WritingRow},
+        rows::{BlockRow, BlockState, ReplicaHealth, UseId, Wants, WritingRow},
         txn::{Rows, Txn},
     },
 };
 use dfs_proto::{
+    block::BlockPlace,
     error::FsError,
     extent::BLOCK_BYTES_MAX,
     id::{BlockId, MinionId, SessionId},
@@ -17,6 +19,42 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow::{self, Break, Continue};
+
+/// Creates `block` on the minions that the leader chose. `wants` is the replica count that its
+/// files require.
+pub fn allocate(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    block: BlockId,
+    replicas: &[MinionId],
+    wants: Wants,
+) -> Result<BlockPlace, FsError> {
+    if replicas.is_empty() {
+        return Err(FsError::TooFewMinions { have: 0, need: 1 });
+    }
+    if txn.has::<BlockRow>(block)? {
+        return Err(FsError::Invalid(format!(
+            "block {block} is already allocated"
+        )));
+    }
+    let row = BlockRow {
+        session,
+        replicas: replicas
+            .iter()
+            .map(|minion| (*minion, ReplicaHealth::Writing))
+            .collect(),
+        placement: 1,
+        state: BlockState::Open,
+        synced: 0,
+        punched: 0,
+        wants,
+        outgrown: false,
+    };
+    txn.insert(block, &row);
+    txn.insert((session, block), &WritingRow);
+    space::count(txn, |totals| totals.blocks += 1)?;
+    Ok(row.place(block))
+}
 
 /// The blocks that the end of a session examines.
 const BLOCKS_AT_ONCE_MAX: usize = 1024;
@@ -125,7 +163,7 @@ pub fn by_measure(
     let is_bounded = txn.is_bounded()?;
     if is_bounded
         && (length < named || !is_exact)
-        && let Some(next) = cut::step(txn, now, (block, from.filter(|_| !is_exact)), length)?
+        && let Some(next) = truncate::step(txn, now, (block, from.filter(|_| !is_exact)), length)?
     {
         return Ok(Continue(next));
     }
@@ -139,7 +177,7 @@ pub fn by_measure(
     row.placement += 1;
     seal_at(txn, now, block, row, length)?;
     if length < named && !is_bounded {
-        cut::above(txn, now, block, length)?;
+        truncate::above(txn, now, block, length)?;
         collect_garbage::note_unused(txn, now, vec![block])?;
     }
     Ok(Break(Some(length)))

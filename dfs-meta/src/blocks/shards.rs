@@ -1,14 +1,12 @@
 //! Applies the minions' reports about shards, and gives up the stripes of collected blocks.
 
-use crate::{
-    blocks::news::ReplicaNews,
-    tables::{
-        damage::Damage,
-        rows::{ReplicaHealth, Shard, SpareRow, StripeRow},
-        txn::{Rows, Txn},
-    },
+use crate::tables::{
+    damage::Damage,
+    rows::{ReplicaHealth, Shard, SpareRow, StripeRow},
+    txn::{Rows, Txn},
 };
 use dfs_proto::{cold::StripeId, id::MinionId};
+use serde::{Deserialize, Serialize};
 
 /// Applies a report on one shard. Ignores stale reports and unknown stripes.
 pub fn note(
@@ -85,4 +83,34 @@ fn store(txn: &mut Txn<'_>, row: &StripeRow) {
     } else {
         txn.put(stripe, row);
     }
+}
+
+/// A state change of one replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ReplicaNews {
+    /// The replica is sealed at this length, whole and synced.
+    Sealed {
+        /// Payload bytes.
+        length: u32,
+    },
+    /// The replica is unusable: shorter than the sealed length, or damaged below it.
+    Worthless,
+    /// The minion lacks the replica: its disk failed, or it never received the data.
+    Lost,
+    /// The minion removed the replica in response to a drop order.
+    Dropped {
+        /// The placement version in the order.
+        placement: u32,
+    },
+    /// The minion copied the replica from its peers. It is sealed at this length, whole, synced and
+    /// read back.
+    Copied {
+        /// Payload bytes.
+        length: u32,
+    },
+    /// The block has enough other replicas, or this one is damaged and others are intact.
+    Surplus {
+        /// The placement version on which the decision was based.
+        placement: u32,
+    },
 }

@@ -1,7 +1,11 @@
 //! Applies the leader's decisions about stripes, and the administrator's settings.
 
 use crate::{
-    blocks::{collect_garbage, news::ReplicaNews, shards, space},
+    blocks::{
+        collect_garbage,
+        shards::{self, ReplicaNews},
+        space,
+    },
     tables::{
         rows::{
             BlockRow, BlockState, ColdRow, DeclinedRow, InodeRow, ReplicaHealth, SpareRow,

@@ -4,12 +4,10 @@
 //! and must have reverse rows. Every row must belong to an inode.
 
 use super::{
-    faults::FAULTS_MAX,
     fix::Fix,
     holders::Seen,
     names::Named,
-    owners::Owners,
-    pass::{Ended, Pass},
+    pass::{Ended, FAULTS_MAX, Owners, Pass},
 };
 use crate::{
     blocks::extents::{Map, use_of},

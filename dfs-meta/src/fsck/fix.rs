@@ -6,10 +6,7 @@
 use crate::{
     blocks::collect_garbage::{drop_forgotten, note_anew},
     locks,
-    namespace::fix::{
-        self,
-        lost::{self, Place},
-    },
+    namespace::fix::{self, Place},
     policy::set::settle,
     tables::{
         rows::{
@@ -166,14 +163,14 @@ impl Fix {
             Fix::Listing { parent, found, .. } => {
                 vec![(*parent, Some(found.name.clone())), (found.inode, None)]
             }
-            Fix::Place(_) => match lost::place(read)? {
+            Fix::Place(_) => match fix::lost_place(read)? {
                 Place::Free(name) => vec![(InodeId::ROOT, Some(name))],
                 Place::There(..) | Place::Nowhere => Vec::new(),
             },
             Fix::Name { inode, .. } => {
                 let mut touched = vec![(*inode, None)];
-                if let Place::There(place, _) = lost::place(read)? {
-                    touched.push((place, lost::name(read, place, *inode)?));
+                if let Place::There(place, _) = fix::lost_place(read)? {
+                    touched.push((place, fix::lost_name(read, place, *inode)?));
                 }
                 touched
             }
@@ -231,7 +228,7 @@ pub fn fix(txn: &mut Txn<'_>, now: Timestamp, fix: &Fix) -> Result<(), FsError> 
             };
             reverse(txn, id, extent)?;
         }
-        Fix::Reindex => crate::history::index::rebuild(txn)?,
+        Fix::Reindex => crate::snapshots::index::rebuild(txn)?,
         Fix::Block(block) => note_anew(txn, now, *block)?,
         Fix::Totals {
             inodes,
@@ -305,9 +302,9 @@ fn fix_names(txn: &mut Txn<'_>, now: Timestamp, fix: &Fix) -> Result<(), FsError
             found,
             links,
         } => fix::listing(txn, now, (*parent, *cookie), found, *links)?,
-        Fix::Place(made) => lost::make_place(txn, now, *made)?,
-        Fix::Name { inode, links } => lost::give_name(txn, now, *inode, *links)?,
-        Fix::Directory(directory) => lost::make_again(txn, now, *directory)?,
+        Fix::Place(made) => fix::make_place(txn, now, *made)?,
+        Fix::Name { inode, links } => fix::give_name(txn, now, *inode, *links)?,
+        Fix::Directory(directory) => fix::make_again(txn, now, *directory)?,
         Fix::Parent {
             directory,
             found,

@@ -1,12 +1,15 @@
 //! Tests that the audit reads each table in order, however the inode numbers are scattered.
 
 use super::{BLOCK, FOLDER, LARGE, UseId, UseRow, audit, inode, populated, use_id};
-use crate::tables::{
-    damage::Damage,
-    key::KeyRange,
-    txn::{Direction, Each, Read},
+use crate::{
+    command::Act,
+    snapshots::HistoryChange,
+    tables::{
+        damage::Damage,
+        key::KeyRange,
+        txn::{Direction, Each, Read},
+    },
 };
-use crate::{command::Act, history::HistoryChange};
 use dfs_proto::{
     change::{CommitBytes, Make},
     checksum::mix,

@@ -1,6 +1,9 @@
-//! The audit's cancellable scan over the rows, one kind at a time.
+//! The audit's cancellable scan over the rows, one kind at a time, and its bounded list of faults.
+//!
+//! A second table can follow the scan of all inodes, so that an inode without rows there costs no lookup.
+//! Only a range scan reads ahead on the disk, so that one also fetches the pages for the lookups.
 
-use super::{balance::Suspects, faults::Faults, fix::Fix};
+use super::{balance::Suspects, fix::Fix};
 use crate::tables::{
     damage::Damage,
     key::{Key, KeyBytes, KeyRange},
@@ -8,7 +11,10 @@ use crate::tables::{
     txn::{Direction, Rows},
 };
 use dfs_proto::id::{BlockId, InodeId};
-use std::{collections::BTreeSet, ops::ControlFlow};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    ops::{Bound, ControlFlow},
+};
 
 /// Rows between two checks for cancellation.
 const PULSE: u64 = 1024;
@@ -149,5 +155,116 @@ impl<'a, R: Rows> Pass<'a, R> {
             self.stopped = true;
         }
         !self.stopped
+    }
+}
+
+/// Maximum faults in one report.
+pub(super) const FAULTS_MAX: usize = 1000;
+
+/// One inconsistency in the tables.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fault {
+    /// A one-sentence description.
+    pub what: String,
+    /// The correction, if one is known.
+    pub fix: Option<Fix>,
+}
+
+/// The result of an audit.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Faults {
+    /// The faults, in order of discovery.
+    pub listed: Vec<Fault>,
+    /// Whether further faults were omitted.
+    pub more: bool,
+}
+
+impl Faults {
+    /// Records a fault without a fix, unless `holds`.
+    pub(super) fn unless(&mut self, holds: bool, what: impl FnOnce() -> String) {
+        if !holds {
+            self.add(what(), None);
+        }
+    }
+
+    /// Records a fault and returns its index, or `None` if the list is full.
+    pub(super) fn add(&mut self, what: String, fix: Option<Fix>) -> Option<usize> {
+        if self.listed.len() == FAULTS_MAX {
+            self.more = true;
+            return None;
+        }
+        self.listed.push(Fault { what, fix });
+        Some(self.listed.len() - 1)
+    }
+
+    /// Attaches a fix to a fault recorded earlier.
+    pub(super) fn decide(&mut self, number: usize, fix: Fix) {
+        self.listed[number].fix = Some(fix);
+    }
+}
+
+/// The rows of one scan: at most 32 MiB of inline bytes.
+const ROWS_AHEAD: usize = 8192;
+
+/// A position in a table whose keys begin with an inode.
+pub(super) struct Owners {
+    prefix: fn(InodeId) -> KeyBytes,
+    /// The next inodes with rows.
+    ahead: VecDeque<InodeId>,
+    /// The rows after theirs, if there may be any.
+    rest: Option<KeyRange>,
+    has_skipped: bool,
+}
+
+impl Owners {
+    /// Starts at the beginning of `table`, in which `prefix` selects an inode's rows.
+    pub(super) fn of(table: KeyBytes, prefix: fn(InodeId) -> KeyBytes) -> Owners {
+        Owners {
+            prefix,
+            ahead: VecDeque::new(),
+            rest: Some(table.prefix()),
+            has_skipped: false,
+        }
+    }
+
+    /// Whether the inode has rows. The inodes must ascend from call to call.
+    pub(super) fn includes(&mut self, read: &impl Rows, inode: InodeId) -> Result<bool, Damage> {
+        while let Some(next) = self.peek(read)?.filter(|next| *next <= inode) {
+            self.ahead.pop_front();
+            if next == inode {
+                return Ok(true);
+            }
+            self.has_skipped = true;
+        }
+        Ok(false)
+    }
+
+    /// Whether the table has rows of an inode that no call has named.
+    pub(super) fn has_strays(mut self, read: &impl Rows) -> Result<bool, Damage> {
+        Ok(self.has_skipped || self.peek(read)?.is_some())
+    }
+
+    fn peek(&mut self, read: &impl Rows) -> Result<Option<InodeId>, Damage> {
+        if self.ahead.is_empty()
+            && let Some(rest) = self.rest.take()
+        {
+            let mut found = Vec::new();
+            read.visit(&rest, Direction::Up, &mut |key, _| {
+                found.extend(Key::parse(key)?.versioned_inode());
+                Ok(match found.len() < ROWS_AHEAD {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                })
+            })?;
+            found.dedup();
+            if let Some(Bound::Excluded(end)) =
+                found.last().map(|last| (self.prefix)(*last).prefix().to)
+            {
+                let from = Bound::Included(end);
+                self.rest = Some(KeyRange { from, ..rest });
+            }
+            self.ahead = found.into();
+        }
+        Ok(self.ahead.front().copied())
     }
 }

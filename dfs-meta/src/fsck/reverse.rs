@@ -6,9 +6,9 @@ use super::{
 };
 use crate::tables::{
     key::{Key, all},
-    past::versions,
     row::decode,
     rows::{ExtentRow, UseRow},
+    snapshot::versions,
     txn::Rows,
 };
 use std::ops::ControlFlow;

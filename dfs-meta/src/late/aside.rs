@@ -13,8 +13,8 @@ use crate::{
         damage::Damage,
         key::{Key, all},
         level::{self, Level},
-        past::Past,
         rows::{Body, ExtentRow, InlineRow, InodeRow, LateRow, XattrRow},
+        snapshot::Past,
         txn::{Rows, Txn},
     },
 };

@@ -11,13 +11,13 @@ use crate::{
         space,
     },
     command::Delivery,
-    history::read::layout,
     namespace::{directory, open},
     policy::blocks::want,
+    snapshots::read::layout,
     tables::{
         level::{self, Level},
-        past::Past,
         rows::{Body, InodeRow, OpenRow},
+        snapshot::Past,
         txn::{Rows, Txn},
     },
 };

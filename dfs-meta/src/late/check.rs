@@ -1,22 +1,26 @@
 //! Decides which late changes may apply. Changes nothing.
+//!
+//! Newer work in a directory is no conflict if it has only added other names. Any removal is one, also that
+//! of a new name. It may have been a lock file with a late name, or a branch that git has packed since.
 
-use super::added;
-use crate::tables::{past::Past, rows::HistoryRow};
-use crate::{history::late_pins, tables::rows::DirentRow};
 use crate::{
     locks,
     namespace::{directory, outbox},
     quota::account,
+    snapshots::late_pins,
     tables::{
         damage::Damage,
-        rows::{InodeRow, OutboxRow},
+        rows::{DirentRow, HistoryRow, InodeRow, OutboxRow, TrashRow},
+        snapshot::Past,
         txn::Rows,
     },
 };
-use dfs_proto::time::Timestamp;
 use dfs_proto::{
+    change::Change,
     id::{InodeId, SessionId},
+    name::Name,
     session::late::{Late, Stamp, Step},
+    time::Timestamp,
 };
 use std::collections::BTreeSet;
 
@@ -155,7 +159,7 @@ fn is_unchanged<R: Rows>(
     }
     Ok(row.is_some_and(matches)
         || pin.map_or(Ok(false), |pin| {
-            added::are_only_names(read, pin, late, stamp)
+            has_only_added_names(read, pin, late, stamp)
         })?)
 }
 
@@ -212,4 +216,69 @@ fn are_in_place<R: Rows>(read: &R, pin: Option<&Past<'_, R>>, late: &Late) -> Re
         }
     }
     Ok(true)
+}
+
+/// Whether `pin` has the directory as `stamp` describes it, and `read` differs only by other names.
+fn has_only_added_names(
+    read: &impl Rows,
+    pin: &Past<'_, impl Rows>,
+    late: &Late,
+    stamp: &Stamp,
+) -> Result<bool, Damage> {
+    let directory = stamp.inode;
+    let (Some(then), Some(now)) = (
+        pin.row::<InodeRow>(directory)?,
+        read.row::<InodeRow>(directory)?,
+    ) else {
+        return Ok(false);
+    };
+    // The trash's row shows format level 9, so all masters decide alike.
+    let is_candidate = stamp.mtime.is_some()
+        && stamp.matches(&then.attr(directory), false)
+        && has_only_grown(&then, &now)
+        && read.has::<TrashRow>(())?;
+    let uses = |step: &&Step| step.inodes().any(|inode| inode == directory);
+    let steps = Vec::from_iter(late.steps.iter().filter(uses));
+    if !is_candidate || !steps.iter().all(|step| leaves_alone(step, directory)) {
+        return Ok(false);
+    }
+    let named = |entry: Option<DirentRow>| entry.map(|entry| entry.inode);
+    let present = |place: (InodeId, &Name)| read.row(place).map(named);
+    for place in steps.iter().flat_map(|step| step.deferred.change.names()) {
+        if place.0 == directory && present(place)? != named(pin.row(place)?) {
+            return Ok(false);
+        }
+    }
+    match late.places.iter().find(|(inode, _)| *inode == directory) {
+        Some((_, place)) => Ok(present((place.parent, &place.name))? == Some(directory)),
+        None => Ok(directory == late.home),
+    }
+}
+
+/// Each change of entries counts in the version. Only an addition also takes a cookie and raises the size.
+fn has_only_grown(then: &InodeRow, now: &InodeRow) -> bool {
+    let added = now.size.saturating_sub(then.size);
+    let rules = |row: &InodeRow| {
+        (
+            row.parent, row.mode, row.uid, row.gid, row.acls, row.xattrs, row.quota,
+        )
+    };
+    now.is_directory()
+        && added > 0
+        && now.data_version == then.data_version + added
+        && now.next_cookie == then.next_cookie + added
+        && rules(now) == rules(then)
+}
+
+/// Whether a step changes only entries or times of the directory. Its name and rights affect the added files.
+fn leaves_alone(step: &Step, directory: InodeId) -> bool {
+    match &step.deferred.change {
+        Change::SetAttr { inode, set } => {
+            *inode == directory && set.mode.is_none() && set.uid.or(set.gid).is_none()
+        }
+        change => change
+            .names()
+            .iter()
+            .any(|(parent, _)| *parent == directory),
+    }
 }

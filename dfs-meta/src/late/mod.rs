@@ -3,7 +3,6 @@
 //! `check` finds the prefix that may apply, and `change` applies it. `plan` turns the other changes
 //! into files for their writers, and `aside` stores those.
 
-mod added;
 mod aside;
 mod base;
 mod change;

@@ -1,10 +1,14 @@
-//! Read-only namespace queries: lookup, getattr, readlink, file layouts and sync state.
+//! Read-only namespace queries: lookup, getattr, readlink, readdir, file layouts and sync state.
+//!
+//! A listing has the order of creation. Cookies are never reused, so it can resume despite concurrent
+//! changes. Every entry that exists throughout is listed exactly once.
 
 use crate::{
     blocks::{extents, inline},
     namespace::directory,
     tables::{
-        rows::{BlockRow, Body, InodeRow},
+        key::{Key, KeyRange, all},
+        rows::{BlockRow, Body, InodeRow, ListingRow},
         txn::Rows,
     },
 };
@@ -15,7 +19,7 @@ use dfs_proto::{
     extent::FileRange,
     id::{BlockId, InodeId},
     name::Name,
-    view::{Content, EXTENTS_PER_ANSWER_MAX, Layout, View},
+    view::{Content, Cookie, EXTENTS_PER_ANSWER_MAX, Entry, Layout, Listing, View},
 };
 use std::collections::BTreeSet;
 
@@ -122,4 +126,44 @@ pub fn readlink(read: &impl Rows, inode: InodeId) -> Result<Bytes, FsError> {
     } else {
         Err(FsError::Invalid("not a symbolic link".to_owned()))
     }
+}
+
+/// At most `limit` entries after `after`, with attributes if `attrs`.
+pub fn readdir(
+    read: &impl Rows,
+    inode: InodeId,
+    after: Cookie,
+    limit: usize,
+    attrs: bool,
+) -> Result<Listing, FsError> {
+    let next = directory::directory(read, inode)?.next_cookie;
+    let from = Key::Listing {
+        parent: inode,
+        cookie: after,
+    };
+    let range = KeyRange::after(all::listing(inode), from);
+    let most = limit.saturating_add(1);
+    let mut entries = read.page(range, most, |key, row: ListingRow| Entry {
+        cookie: match key {
+            Key::Listing { cookie, .. } => cookie,
+            _ => unreachable!("the range is of entries"),
+        },
+        name: row.name,
+        inode: row.inode,
+        kind: row.kind,
+        attr: None,
+    })?;
+    let complete = entries.len() <= limit;
+    entries.truncate(limit);
+    if attrs {
+        for entry in &mut entries {
+            let row = read.row::<InodeRow>(entry.inode)?;
+            entry.attr = row.map(|row| row.attr(entry.inode));
+        }
+    }
+    Ok(Listing {
+        entries,
+        complete,
+        next,
+    })
 }

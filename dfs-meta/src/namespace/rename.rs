@@ -1,8 +1,9 @@
 //! rename: atomically moves, replaces or exchanges directory entries (N4).
 
+use super::link;
 use crate::{
     blocks::extents,
-    namespace::{directory, make, unlink},
+    namespace::{directory, make},
     policy::inherit::inherit,
     quota::{
         account::{Growth, Shift},
@@ -213,8 +214,8 @@ fn replace(
             );
             let gone = target.dirent.inode;
             let attr = other.insert(match target.row.is_directory() {
-                true => unlink::drop_directory(txn, now, gone, target.row)?,
-                false => unlink::drop_link(txn, now, gone, target.row)?,
+                true => link::drop_directory(txn, now, gone, target.row)?,
+                false => link::drop_link(txn, now, gone, target.row)?,
             });
             txn.note_end(attr, (to.parent, since), &End::Renamed)?;
         }

@@ -1,17 +1,17 @@
 //! Begins and ends the lapse of a session, whose leases the master takes without ending it (W8).
 
 use crate::{
-    history::{self, HistoryChange, late_pins},
     locks,
     namespace::{outbox, session},
+    snapshots::{self, HistoryChange, late_pins},
     tables::{
         key::all,
         rows::{LostLocksRow, OutboxRow},
         txn::{Rows, Txn},
     },
 };
-use dfs_proto::change::{Change, Changed, Ticket};
 use dfs_proto::{
+    change::{Change, Changed, Ticket},
     error::FsError,
     id::{InodeId, SessionId},
     session::{late::OutboxChange, redo::Redo},
@@ -88,7 +88,7 @@ fn pin(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsEr
         && txn.any(all::opens(session).prefix())?
         && !late_pins::has(txn, session)?
     {
-        history::apply(txn, now, &HistoryChange::Snapshot)?;
+        snapshots::apply(txn, now, &HistoryChange::Snapshot)?;
         late_pins::add(txn, session)?;
     }
     Ok(())

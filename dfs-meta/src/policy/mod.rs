@@ -26,4 +26,3 @@ pub mod exclude;
 pub mod inherit;
 pub mod rules;
 pub mod set;
-pub mod step;

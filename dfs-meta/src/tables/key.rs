@@ -7,10 +7,9 @@
 
 pub mod all;
 mod counter;
-mod index;
 
+pub use all::{Class, EndingId, LinkId};
 pub use counter::Counter;
-pub use index::{Class, EndingId, LinkId};
 
 use crate::tables::damage::Damage;
 use dfs_proto::{

@@ -1,7 +1,4 @@
-//! Row encoding: a version byte followed by postcard.
-//!
-//! Each row type has its own version. [`Row::upgrade`] decodes older versions. A newer version is
-//! rejected with an error that names the row.
+//! Encodes a row as a version byte and postcard, and reports the damage that a read finds.
 
 use crate::tables::{damage::Damage, key::Key, version::unstamped};
 use serde::{Serialize, de::DeserializeOwned};
@@ -13,7 +10,7 @@ pub trait Row: Serialize + DeserializeOwned {
 
     /// The version that this build writes.
     const VERSION: u8 = 1;
-    /// The bytes that complete each earlier version; `earlier/rows` lists them.
+    /// The bytes that complete each earlier version; `earlier` lists them.
     const EARLIER: &'static [&'static [u8]] = &[];
 
     /// The row type's name, for messages.

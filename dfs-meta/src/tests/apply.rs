@@ -5,7 +5,7 @@ use crate::{
     bench::{Bench, SESSION, at},
     command::{Act, Grant, Outcome, TrustChange},
     fsck::audit,
-    identity::audit_log,
+    identity,
     oracle::check,
     tables::{rows::AuditRow, txn::Rows},
 };
@@ -351,11 +351,11 @@ fn an_access_advances_only_the_atime() {
 #[test]
 fn the_audit_log_retains_its_latest_entries_and_both_checks_find_a_gap() {
     let mut bench = Bench::new();
-    for _ in 0..audit_log::ENTRIES_MAX + 2 {
+    for _ in 0..identity::ENTRIES_MAX + 2 {
         bench.act(Act::Trust(Actor::Master, TrustChange::Close));
     }
     let reader = bench.machine.reader();
-    let log = audit_log::page(&reader.view_tables(), 0, usize::MAX).unwrap();
+    let log = identity::audit_page(&reader.view_tables(), 0, usize::MAX).unwrap();
     assert_eq!((log.len(), log[0].number), (10_000, 3));
     assert_eq!(check(&reader.view_tables()), Ok(Vec::new()));
 

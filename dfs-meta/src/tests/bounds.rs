@@ -10,8 +10,8 @@ use crate::{
     tables::{
         damage::Damage,
         key::{Key, all},
-        past::Past,
         rows::{BoundedRow, ExtentRow, InodeRow, TrimRow},
+        snapshot::Past,
         txn::Rows,
     },
 };

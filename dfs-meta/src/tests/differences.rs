@@ -1,15 +1,15 @@
 //! The oracle of `dfs diff`: asks about every path of both trees, as a walk through `.snapshot` does.
 
 use crate::{
-    history::{
+    reader::Reader,
+    snapshots::{
         diff::{Comparison, PRESENT, Side},
         read::answer,
     },
-    reader::Reader,
     tables::{
         key::{Key, all},
-        past::Past,
         rows::{HistoryRow, XattrRow},
+        snapshot::Past,
         txn::Rows,
     },
 };

@@ -5,6 +5,8 @@ use super::{
     ClusterEvent, ColdRule, ColdSetting, Condition, DiffPage, DiffRequest, Erasing, Facts, Fleet,
     Hindrances, Holders, LastCopies, Leave, Offsite, OffsiteChange, OffsiteDetails, PolicyStatus,
     QuotaRule, QuotaStatus, Removals, Status, UsagePart, UsageRequest, Wanted,
+    snapshots::{Asker, PastEntries, Retention, Snapshots, Subject, UndoAnswer, UndoRequest},
+    usage::{CauseSpace, DirectorySpace, Eviction, SnapshotSpace},
 };
 use crate::{
     activity::{Overview, UserLoad},
@@ -14,12 +16,10 @@ use crate::{
     id::{BlockId, InodeId, MinionId},
     log::{BackupPart, StreamSpot},
     name::Name,
-    service::check::{BlockRecord, LossCursor, LostFiles, TablesCheck, TablesCheckRequest},
-    service::history::{
-        Asker, PastEntries, Retention, Snapshots, Subject, UndoAnswer, UndoRequest,
+    service::{
+        check::{BlockRecord, LossCursor, LostFiles, TablesCheck, TablesCheckRequest},
+        locator::GroupStatus,
     },
-    service::locator::GroupStatus,
-    service::space::{CauseSpace, DirectorySpace, Eviction, SnapshotSpace},
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing},
 };

@@ -1,9 +1,8 @@
 //! The RPC service with which mounts, minions and `dfs` find the leading master. Every master
 //! offers it.
 
-use super::alarm::Alarm;
-use crate::{error::FsError, id::FilesystemId};
-use crate::{log::SignedMark, payload::Payload};
+use super::status::Alarm;
+use crate::{error::FsError, id::FilesystemId, log::SignedMark, payload::Payload};
 use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

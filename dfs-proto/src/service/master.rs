@@ -1,7 +1,6 @@
 //! The master's RPC service for clients: sessions, namespace operations, file layouts and locks.
 
-use super::past::{PastAnswer, PastRequest};
-use crate::session::late::{Late, SetAside};
+use super::snapshots::{PastAnswer, PastRequest};
 use crate::{
     activity::{ActivityReport, Users},
     attr::Attr,
@@ -12,12 +11,11 @@ use crate::{
     mount::MountHealth,
     name::Name,
     session::{
-        BadReplica, Events, Holdings, LockHeld, LockWish, SessionGrant, SessionHello,
-        acquire::{Acquired, Acquisition},
+        BadReplica, Events, Holdings, LockHeld, LockWish, Notices, SessionGrant, SessionHello,
+        SpaceGrant, SpaceRequest, Watch,
+        acquire::{Acquired, Acquisition, Distances, EpochTimes, Survey},
         batch::Deferred,
-        distance::{Distances, EpochTimes, Survey},
-        space::{SpaceGrant, SpaceRequest},
-        watch::{Notices, Watch},
+        late::{Late, SetAside},
     },
     view::{Cookie, Layout, Listing, Permissions, Space, View},
     volume::{Tenure, VolumeCall},

@@ -1,18 +1,23 @@
-//! The listener's handshake: detects TLS, identifies the caller and answers its greeting (T1).
+//! The listener's handshake: detects TLS, identifies the caller, and admits or refuses it (T1).
 
 use super::{
-    admission::{Admission, Caller},
     handshake::{
         self, Authorities, Greeting, Kind, Named, PROTOCOL_VERSION, Record, Refusal, ServiceKind,
         Welcome,
     },
-    keyring::{Keys, State},
-    refusals::Refusals,
-    transport::{Link, tls},
+    keyring::{Keyring, Keys, State},
+    transport::{Link, tcp},
 };
-use dfs_trust::WallClock;
+use crate::log::SignedMark;
+use dfs_trust::{KeyHash, Principal, WallClock};
 use parking_lot::Mutex;
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Time for the whole handshake.
@@ -38,7 +43,7 @@ pub struct Accepted {
 /// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 enum Failed {
-    #[error("{}", tls::cause(.0).map_or_else(|| .0.to_string(), dfs_trust::explain))]
+    #[error("{}", tcp::tls_cause(.0).map_or_else(|| .0.to_string(), dfs_trust::explain))]
     Io(#[from] io::Error),
     #[error(transparent)]
     Record(#[from] handshake::NotARecord),
@@ -63,7 +68,7 @@ impl Failed {
     /// Whether this daemon rejected a greeting, or TLS failed. Lost links and stray bytes do not count.
     fn is_refusal(&self) -> bool {
         match self {
-            Failed::Io(error) => tls::cause(error).is_some(),
+            Failed::Io(error) => tcp::tls_cause(error).is_some(),
             Failed::Version(_) | Failed::Refused(_) => true,
             Failed::Record(_) | Failed::TimedOut => false,
         }
@@ -108,8 +113,8 @@ impl Acceptor {
         let state = self.admission.keyring.state();
         let (mut link, caller) = match (first, state.keys()) {
             (None, _) => (link, Caller::Local { principal: None }),
-            (Some(tls::FIRST_BYTE), Some(keys)) => Box::pin(encrypt(link, keys)).await?,
-            (Some(tls::FIRST_BYTE), None) => return Ok(None),
+            (Some(tcp::FIRST_BYTE), Some(keys)) => Box::pin(encrypt(link, keys)).await?,
+            (Some(tcp::FIRST_BYTE), None) => return Ok(None),
             (Some(_), _) => (link, Caller::Open),
         };
         let record = handshake::receive(&mut link).await?;
@@ -186,7 +191,7 @@ impl Acceptor {
 }
 
 async fn encrypt(link: Link, keys: &Keys) -> io::Result<(Link, Caller)> {
-    let (mut link, peer) = tls::accept(link, &keys.acceptor).await?;
+    let (mut link, peer) = tcp::accept_tls(link, &keys.acceptor).await?;
     let Some(peer) = peer else {
         return Ok((link, Caller::Anonymous));
     };
@@ -222,4 +227,132 @@ fn authorities(state: &State, welcome: &Welcome) -> Authorities {
 /// Sends a refusal. The peer may already be gone.
 async fn refuse(link: &mut Link, refusal: &Refusal) {
     handshake::send(link, Kind::Refusal, refusal).await.ok();
+}
+
+/// The characters of a denial's reason that fit into a handshake record.
+const REASON_CHARS_MAX: usize = 250;
+
+/// The dialer of a link, as far as the transport proves it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// A process of the daemon's user or of root on the Unix socket, or this process.
+    Local {
+        /// The identity that the caller names, without proof.
+        principal: Option<Principal>,
+    },
+    /// Any peer on plain TCP.
+    Open,
+    /// A peer on TLS without a certificate: a joining machine.
+    Anonymous,
+    /// A peer on TLS with a certificate of this file system. The identity may have been revoked.
+    Certified {
+        /// The identity in the certificate.
+        principal: Principal,
+        /// The hash of the certificate's key.
+        key: KeyHash,
+        /// Whether an external issuer signed the certificate.
+        external: bool,
+    },
+}
+
+impl Caller {
+    /// The caller's proven or named identity.
+    pub fn principal(&self) -> Option<Principal> {
+        match *self {
+            Caller::Local { principal } => principal,
+            Caller::Certified { principal, .. } => Some(principal),
+            Caller::Open | Caller::Anonymous => None,
+        }
+    }
+}
+
+type Check = dyn Fn(&Caller, ServiceKind) -> Result<(), String> + Send + Sync;
+type Redirect = dyn Fn(ServiceKind) -> Option<Vec<String>> + Send + Sync;
+type Notices = dyn Fn() -> Vec<SignedMark> + Send + Sync;
+type Note = dyn Fn(&str, &str) + Send + Sync;
+
+/// The rules of one listener. Its builder methods describe the fields.
+#[derive(Clone, Default)]
+pub(crate) struct Admission {
+    pub(crate) offered: Vec<ServiceKind>,
+    pub(crate) keyring: Keyring,
+    pub(crate) joining: Option<ServiceKind>,
+    pub(crate) redirect: Option<Arc<Redirect>>,
+    pub(crate) check: Option<Arc<Check>>,
+    pub(crate) notices: Option<Arc<Notices>>,
+    pub(crate) on_refusal: Option<Arc<Note>>,
+}
+
+impl Admission {
+    /// Decides on a greeting. `plain` is the policy at the start of the handshake.
+    fn judge(
+        &self,
+        caller: &Caller,
+        greeting: &Greeting,
+        welcome: &Welcome,
+        plain: bool,
+    ) -> Result<(), Refusal> {
+        let service = greeting.service;
+        if let (Some(dialer), Some(listener)) = (greeting.filesystem, welcome.filesystem)
+            && dialer != listener
+        {
+            return Err(Refusal::Filesystem { listener, dialer });
+        }
+        if !self.offered.is_empty() && !self.offered.contains(&service) {
+            return Err(Refusal::Service(service));
+        }
+        let admitted = match caller {
+            Caller::Open => plain,
+            Caller::Anonymous => self.joining == Some(service),
+            Caller::Local { .. } | Caller::Certified { .. } => true,
+        };
+        if !admitted {
+            return Err(Refusal::NoIdentity);
+        }
+        if let Some(masters) = self.redirect.as_ref().and_then(|to| to(service)) {
+            return Err(Refusal::NotLeader(masters));
+        }
+        let checked = self
+            .check
+            .as_ref()
+            .map_or(Ok(()), |check| check(caller, service));
+        checked.map_err(|why| Refusal::Denied(why.chars().take(REASON_CHARS_MAX).collect()))
+    }
+}
+
+/// The minimum time between two lines about one peer.
+const QUIET: Duration = Duration::from_secs(60);
+/// The maximum number of peers logged within that time.
+const PEERS_MAX: usize = 256;
+
+/// The time of the last line about each peer. Local callers count as one peer.
+#[derive(Default)]
+pub(super) struct Refusals(HashMap<Option<IpAddr>, Instant>);
+
+impl Refusals {
+    /// Whether to log a refusal of the peer at `from`. Its port is ignored.
+    pub(super) fn is_due(&mut self, from: &str, now: Instant) -> bool {
+        let peer = from.parse::<SocketAddr>().ok().map(|at| at.ip());
+        self.0.retain(|_, logged| now < *logged + QUIET);
+        let due = self.0.len() < PEERS_MAX && !self.0.contains_key(&peer);
+        if due {
+            self.0.insert(peer, now);
+        }
+        due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_of_a_bounded_number_of_peers_gets_one_line_a_minute() {
+        let (mut refusals, now) = (Refusals::default(), Instant::now());
+        assert!(refusals.is_due("10.0.0.1:1", now));
+        assert!(!refusals.is_due("10.0.0.1:2", now + QUIET / 2));
+        let flood = (0..1000).filter(|n| refusals.is_due(&format!("[fd00::{n}]:1"), now));
+        assert_eq!(flood.count(), PEERS_MAX - 1);
+        assert!(refusals.is_due("10.0.0.1:3", now + QUIET));
+    }
 }

@@ -4,7 +4,7 @@ use super::{
     codec::transport,
     handshake::ServiceKind,
     serve::REQUESTS_MAX,
-    transport::{Link, threads},
+    transport::{Link, link},
 };
 use crate::service::{
     AdminClient, AdminRequest, AdminResponse, ConsensusClient, ControlClient, JoinClient,
@@ -73,7 +73,7 @@ macro_rules! client {
             const SERVICE: ServiceKind = ServiceKind::$service;
 
             fn over(link: Link) -> Self {
-                let _entered = threads::runtime().map(tokio::runtime::Handle::enter);
+                let _entered = link::runtime().map(tokio::runtime::Handle::enter);
                 let made = $new(config(Self::SERVICE), transport(link));
                 // The codec has already logged the error, and every pending call receives it.
                 tokio::spawn(async { drop(made.dispatch.await) });

@@ -9,7 +9,7 @@ use super::{
         Record, Secured, ServiceKind, Welcome,
     },
     keyring::{Keyring, Keys},
-    transport::{Address, Link, connect_memory, connect_tcp, connect_unix, tls},
+    transport::{Address, Link, connect_memory, connect_tcp, connect_unix, tcp},
 };
 use crate::log::SignedMark;
 use dfs_trust::{Expected, Principal, Token};
@@ -260,25 +260,25 @@ impl Attempt<'_> {
             ServiceKind::Minion => Expected::AnyMinion,
             _ => Expected::Master,
         };
-        let (mut link, peer) = match tls::connect(self.connect().await?, connector, expected).await
-        {
-            Ok(established) => established,
-            // A daemon without an identity closes the connection. Any host can forge a refusal of the
-            // inquiry, so that must not reach the caller.
-            Err(error) if tls::cause(&error).is_none() => {
-                let address = self.address.clone();
-                return Err(match self.inquire().await {
-                    Ok(offered) if offered.certificates.is_empty() => {
-                        DialError::NotSecured { address }
-                    }
-                    Err(version @ (DialError::Version { .. } | DialError::TooOld { .. })) => {
-                        version
-                    }
-                    _ => DialError::of_io(&address, &error),
-                });
-            }
-            Err(error) => return Err(DialError::of_io(self.address, &error)),
-        };
+        let (mut link, peer) =
+            match tcp::connect_tls(self.connect().await?, connector, expected).await {
+                Ok(established) => established,
+                // A daemon without an identity closes the connection. Any host can forge a refusal of the
+                // inquiry, so that must not reach the caller.
+                Err(error) if tcp::tls_cause(&error).is_none() => {
+                    let address = self.address.clone();
+                    return Err(match self.inquire().await {
+                        Ok(offered) if offered.certificates.is_empty() => {
+                            DialError::NotSecured { address }
+                        }
+                        Err(version @ (DialError::Version { .. } | DialError::TooOld { .. })) => {
+                            version
+                        }
+                        _ => DialError::of_io(&address, &error),
+                    });
+                }
+                Err(error) => return Err(DialError::of_io(self.address, &error)),
+            };
         let (welcome, secured) = self.introduce(&mut link, None).await?;
         let peer = peer.map(|peer| peer.principal);
         Ok((

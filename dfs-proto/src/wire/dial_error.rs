@@ -2,7 +2,7 @@
 
 use super::{
     handshake::{Refusal, ServiceKind, too_old},
-    transport::{Address, tls},
+    transport::{Address, tcp},
 };
 use crate::id::{FilesystemId, MinionId};
 use dfs_trust::{IdentityId, OtherFilesystem, Principal};
@@ -222,7 +222,7 @@ impl DialError {
 
     pub(super) fn of_io(address: &Address, error: &io::Error) -> DialError {
         let address = address.clone();
-        let Some(cause) = tls::cause(error) else {
+        let Some(cause) = tcp::tls_cause(error) else {
             let (kind, why) = (error.kind(), error.to_string());
             return DialError::Unreachable { address, kind, why };
         };

@@ -11,7 +11,6 @@
 //! docs/internals/protocol.md specifies the byte format.
 
 mod accept;
-mod admission;
 mod client;
 mod codec;
 mod deadline;
@@ -20,16 +19,14 @@ mod dial_error;
 pub(crate) mod handshake;
 mod keyring;
 mod peers;
-mod refusals;
 mod serve;
 mod transport;
 
-pub use accept::Accepted;
-pub use admission::Caller;
+pub use accept::{Accepted, Caller};
 pub use client::{Client, Forwarder, Revised};
-pub use codec::{Buffer, Framed, Incoming, Outgoing, transport, trim_buffers};
 pub use codec::{
-    FRAME_BYTES_MAX, FrameError, MESSAGE_BYTES_MAX, PAYLOADS_BYTES_MAX, PAYLOADS_MAX, WireError,
+    Buffer, FRAME_BYTES_MAX, FrameError, Framed, Incoming, MESSAGE_BYTES_MAX, Outgoing,
+    PAYLOADS_BYTES_MAX, PAYLOADS_MAX, WireError, transport, trim_buffers,
 };
 pub use deadline::{time_left, unless_silent, within};
 pub use dial::{Dialed, dial, dial_as, dial_to_join, notices, relay};

@@ -1,11 +1,10 @@
 //! The listening side of the RPC layer: accepts links, performs handshakes and dispatches requests.
 
 use super::{
-    accept::{Accepted, Acceptor},
-    admission::Caller,
+    accept::{Accepted, Acceptor, Caller},
     codec::{Framed, transport},
     handshake::Welcome,
-    transport::{Link, Listener, threads},
+    transport::{Link, Listener, link},
 };
 use futures::{
     FutureExt, Stream, StreamExt,
@@ -128,7 +127,7 @@ type Requests = BoxStream<'static, BoxFuture<'static, ()>>;
 
 /// Polls a link on the links' threads, if there are any, until the result is dropped.
 fn carried(mut requests: Requests) -> Requests {
-    let Some(runtime) = threads::runtime() else {
+    let Some(runtime) = link::runtime() else {
         return requests;
     };
     let (sender, mut receiver) = mpsc::channel(DECODED_MAX);

@@ -1,17 +1,20 @@
-//! Certifies identities and external issuers, and renews the CA.
+//! Certifies identities and external issuers, and renews the CA. All certificates are valid from 1970 to 9999
+//! (T7).
 //!
 //! During a renewal, machines change over in any order. A renewed machine still trusts the previous
 //! CA. Its chain includes a cross-certificate, so machines that know only the previous CA accept it.
 
-use super::profile;
 use crate::{
     identity::{
-        certificate::{Certificate, Certificates, Generation, SignerName},
+        certificate::{Certificate, Certificates, Generation, Principal, Role, SignerName},
         credentials::{Credentials, Holding},
         key::{KeyHash, PrivateKey, PublicKey},
-        principal::Principal,
     },
     secret::Secret,
+};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
+    KeyUsagePurpose, NameConstraints, PublicKeyData, SignatureAlgorithm, date_time_ymd,
 };
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +57,7 @@ impl Authority {
             generation: key.public.hash().into(),
         };
         Authority {
-            certificate: profile::sign(&profile::signer(name), &key.public, name, &key),
+            certificate: sign(&signer_fields(name), &key.public, name, &key),
             name,
             key,
             secret: Secret::random(),
@@ -84,7 +87,7 @@ impl Authority {
 
     /// Certifies a P-256 key. The certificate for a key of another kind is useless.
     pub fn certify(&self, principal: Principal, key: &PublicKey) -> Certificates {
-        let leaf = profile::sign(&profile::identity(principal), key, self.name, &self.key);
+        let leaf = sign(&identity_fields(principal), key, self.name, &self.key);
         let cross = self.previous.iter().map(|previous| previous.cross.clone());
         Certificates {
             chain: [leaf].into_iter().chain(cross).collect(),
@@ -102,11 +105,11 @@ impl Authority {
     /// Generates an external issuer, which is valid as long as this CA.
     pub fn issuer(&self) -> Issuer {
         let key = PrivateKey::generate();
-        let fields = profile::signer(SignerName {
+        let fields = signer_fields(SignerName {
             external: true,
             ..self.name
         });
-        let certificate = profile::sign(&fields, &key.public, self.name, &self.key);
+        let certificate = sign(&fields, &key.public, self.name, &self.key);
         Issuer {
             key: key.to_pem(),
             chain: certificate.to_pem() + &self.certificate.to_pem(),
@@ -117,10 +120,10 @@ impl Authority {
     /// Generates the next CA and secret. This CA becomes the previous one, and any older one ends.
     pub fn renewed(&self) -> Self {
         let mut next = Self::generate(self.filesystem());
-        let fields = profile::signer(next.name);
+        let fields = signer_fields(next.name);
         next.previous = Some(Previous {
             certificate: self.certificate.clone(),
-            cross: profile::sign(&fields, &next.key.public, self.name, &self.key),
+            cross: sign(&fields, &next.key.public, self.name, &self.key),
         });
         next
     }
@@ -148,5 +151,82 @@ impl Authority {
     fn trusted(&self) -> impl Iterator<Item = &Certificate> {
         let previous = self.previous.iter().map(|previous| &previous.certificate);
         [&self.certificate].into_iter().chain(previous)
+    }
+}
+
+/// A CA, or an external issuer, which can certify only clients and no further issuers.
+pub(crate) fn signer_fields(name: SignerName) -> CertificateParams {
+    let mut fields = common(name.to_string(), Vec::new());
+    fields.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    fields.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    if name.external {
+        fields.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        fields.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        fields.name_constraints = Some(NameConstraints {
+            permitted_subtrees: vec![GeneralSubtree::DnsName(Role::Client.domain())],
+            excluded_subtrees: Vec::new(),
+        });
+    }
+    fields
+}
+
+/// An identity. Only daemons may accept links, and they also carry their role's name.
+pub(crate) fn identity_fields(principal: Principal) -> CertificateParams {
+    let mut names = vec![principal.dns_name()];
+    let mut usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    if matches!(principal.role, Role::Master | Role::Minion) {
+        names.push(principal.role.domain());
+        usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    }
+    let mut fields = common(principal.dns_name(), names);
+    fields.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    fields.extended_key_usages = usages;
+    fields
+}
+
+fn common(subject: String, names: Vec<String>) -> CertificateParams {
+    let mut fields = CertificateParams::new(names).expect("the names are ASCII");
+    fields.distinguished_name.push(DnType::CommonName, subject);
+    fields.serial_number = Some(Secret::<[u8; 16]>::random().expose().to_vec().into());
+    fields.not_before = date_time_ymd(1970, 1, 1);
+    fields.not_after = date_time_ymd(9999, 12, 31);
+    fields.use_authority_key_identifier_extension = true;
+    fields
+}
+
+/// Certifies `subject` in the name of the signer, whose key must be P-256.
+pub(crate) fn sign(
+    fields: &CertificateParams,
+    subject: &PublicKey,
+    name: SignerName,
+    key: &PrivateKey,
+) -> Certificate {
+    let signed = fields.signed_by(subject, &rcgen::Issuer::new(signer_fields(name), key));
+    Certificate(signed.expect("a P-256 key signs").der().to_vec())
+}
+
+impl PublicKeyData for PublicKey {
+    fn der_bytes(&self) -> &[u8] {
+        self.point().unwrap_or_default()
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &rcgen::PKCS_ECDSA_P256_SHA256
+    }
+}
+
+impl PublicKeyData for PrivateKey {
+    fn der_bytes(&self) -> &[u8] {
+        self.public.der_bytes()
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        self.public.algorithm()
+    }
+}
+
+impl rcgen::SigningKey for PrivateKey {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
+        self.signature(message).ok_or(rcgen::Error::RemoteKeyError)
     }
 }

@@ -3,7 +3,7 @@
 use super::ca::Authority;
 use crate::{
     capability::{BlockKey, BlockKeys, tag},
-    identity::principal::IdentityId,
+    identity::certificate::IdentityId,
     secret::Secret,
 };
 use ring::{hkdf, hmac};

@@ -2,7 +2,6 @@
 
 pub(crate) mod ca;
 pub(crate) mod derive;
-pub(crate) mod profile;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -1,9 +1,8 @@
 //! An identity folder: `tls.key`, `tls.crt` and `ca.crt`, as in a Kubernetes TLS secret.
 
 use super::{
-    certificate::{Certificate, Certificates, Generation, Peer, SignerName},
+    certificate::{Certificate, Certificates, Generation, Peer, Principal, SignerName},
     key::{PrivateKey, PublicKey},
-    principal::Principal,
 };
 use crate::files::{self, FileError, Invalid};
 use serde::{Deserialize, Serialize};

@@ -3,4 +3,3 @@
 pub(crate) mod certificate;
 pub(crate) mod credentials;
 pub(crate) mod key;
-pub(crate) mod principal;

@@ -3,7 +3,7 @@
 use crate::{
     Authority, Certificate, Certificates, Credentials, Expected, IdentityId, OtherFilesystem, Peer,
     Principal, PrivateKey, Role, WallClock, anonymous_config,
-    authority::profile,
+    authority::ca,
     explain,
     files::Sections,
     hostile::{AUTHORITY, CLIENT},
@@ -92,12 +92,12 @@ impl External {
 
     fn sign(&self, fields: &rcgen::CertificateParams) -> (PrivateKey, Vec<Certificate>) {
         let key = PrivateKey::generate();
-        let signed = profile::sign(fields, &key.public(), self.name, &self.key);
+        let signed = ca::sign(fields, &key.public(), self.name, &self.key);
         (key, [vec![signed], self.chain.clone()].concat())
     }
 
     fn issue(&self, role: Role) -> Credentials {
-        let mut fields = profile::identity(principal(role));
+        let mut fields = ca::identity_fields(principal(role));
         fields.not_after = rcgen::date_time_ymd(2030, 1, 1);
         let (key, chain) = self.sign(&fields);
         let authorities = vec![AUTHORITY.certificate().clone()];
@@ -210,6 +210,6 @@ fn an_external_issuer_certifies_only_clients() {
         external: false,
         ..external.name
     };
-    let (key, chain) = external.sign(&profile::signer(name));
+    let (key, chain) = external.sign(&ca::signer_fields(name));
     assert!(link(&External { name, key, chain }.issue(Role::Client), &master).is_err());
 }

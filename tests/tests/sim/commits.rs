@@ -22,8 +22,8 @@ use dfs_master::leader::Leader;
 use dfs_meta::tables::{
     damage::Damage,
     key::all,
-    past::Past,
     rows::{HistoryRow, InodeRow, LateRow, RedoRow},
+    snapshot::Past,
     txn::Rows,
 };
 use dfs_proto::{attr::SetAttr, id::InodeId, wire::within};

@@ -15,7 +15,7 @@ use dfs_proto::{
     extent::INLINE_BYTES_MAX,
     id::InodeId,
     name::Name,
-    session::{late::Stamp, space::Scope},
+    session::{Scope, late::Stamp},
 };
 
 /// The bits of a mode that a new file takes from the replaced one.

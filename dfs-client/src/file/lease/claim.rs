@@ -7,7 +7,7 @@ use crate::{
     link::{Reply, Source, ask},
 };
 use dfs_host::task;
-use dfs_proto::session::space::Scope;
+use dfs_proto::session::Scope;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -5,7 +5,7 @@ use crate::{
     file::{File, quota::lacks_space},
     write::Charge,
 };
-use dfs_proto::{error::FsError, extent::FileRange, session::space::SpaceGrant};
+use dfs_proto::{error::FsError, extent::FileRange, session::SpaceGrant};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -2,7 +2,7 @@
 
 use crate::{cache::Fetch, fs::Dfs};
 use dfs_host::task;
-use dfs_proto::{id::InodeId, name::Name, session::distance::SURVEYED_MAX, view::Cookie};
+use dfs_proto::{id::InodeId, name::Name, session::acquire::SURVEYED_MAX, view::Cookie};
 
 /// Listings in a row once two have helped. Together they fill a sixteenth of the cache.
 const LISTINGS_AHEAD: u32 = 8;

@@ -2,7 +2,7 @@
 
 use crate::{file::acquire, fs::Dfs};
 use dfs_host::task;
-use dfs_proto::{id::InodeId, session::distance::Survey};
+use dfs_proto::{id::InodeId, session::acquire::Survey};
 
 impl Dfs {
     /// Caches a directory with its entries.

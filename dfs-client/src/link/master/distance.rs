@@ -10,8 +10,7 @@ use dfs_proto::{
     service::MasterClient,
     session::{
         Event, Events,
-        acquire::{Acquired, Acquisition},
-        distance::{Distances, EpochTimes, Survey},
+        acquire::{Acquired, Acquisition, Distances, EpochTimes, Survey},
     },
     time::Timestamp,
     view::Permissions,

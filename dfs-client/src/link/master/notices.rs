@@ -2,7 +2,7 @@
 
 use super::{Master, MasterLink};
 use crate::error::Error;
-use dfs_proto::session::watch::{Notices, Watch};
+use dfs_proto::session::{Notices, Watch};
 
 impl Master {
     pub(crate) async fn watch(&self, request: &Watch) -> Result<Option<Notices>, Error> {

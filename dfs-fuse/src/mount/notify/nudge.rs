@@ -8,7 +8,7 @@ use crate::{
     mount::channel::{NUDGE, Point, ROLE},
 };
 use bytes::Bytes;
-use dfs_proto::session::watch::Notices;
+use dfs_proto::session::Notices;
 use nix::{
     errno::Errno,
     fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2},

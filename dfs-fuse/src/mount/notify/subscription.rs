@@ -11,7 +11,7 @@ use dfs_client::Dfs;
 use dfs_host::task;
 use dfs_proto::{
     id::InodeId,
-    session::watch::{ADDED_MAX, WATCHED_MAX, Watch},
+    session::{ADDED_MAX, WATCHED_MAX, Watch},
     time::Timestamp,
 };
 use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};

@@ -1,8 +1,11 @@
-//! The crash model of one simulated file: its visible bytes, durable bytes and unsynced changes.
+//! The crash models of a simulated file and a simulated directory.
 //!
-//! The model is a page cache above a disk that writes 512-byte sectors in any order. After a crash,
-//! each sector and the length hold their value from some moment since the last sync. That moment
-//! may differ between sectors of one write. Synced data is never lost.
+//! A file is a page cache above a disk that writes 512-byte sectors in any order. After a crash, each sector
+//! and the length hold their value from some moment since the last sync. That moment may differ between
+//! sectors of one write. Synced data is never lost.
+//!
+//! As POSIX allows, a crash may independently lose any creation, rename or removal since the folder's last
+//! sync. Each of them is atomic.
 
 use super::pages::{PAGE, Pages};
 use rand::{RngExt, rngs::SmallRng};
@@ -12,7 +15,7 @@ use std::{
 };
 
 /// The unit of atomic writes, in bytes.
-pub(super) const SECTOR: u64 = SECTOR_LEN as u64;
+const SECTOR: u64 = SECTOR_LEN as u64;
 
 const SECTOR_LEN: usize = 512;
 
@@ -40,7 +43,7 @@ impl Landing {
     }
 
     /// Draws the outcome of each of `count` steps.
-    pub(super) fn fates(self, count: usize, random: &mut SmallRng) -> Vec<Fate> {
+    fn fates(self, count: usize, random: &mut SmallRng) -> Vec<Fate> {
         let cut = random.random_range(0..=count);
         let fate = |step: usize| match self {
             Landing::Nothing => Fate::Lost,
@@ -278,5 +281,102 @@ fn pages_of(range: Range<u64>) -> Range<u64> {
     match range.start < range.end {
         true => range.start / PAGE..range.end.div_ceil(PAGE),
         false => 0..0,
+    }
+}
+
+/// Identifies a file independently of its name, like an inode number.
+pub(super) type FileNumber = u64;
+
+/// A directory operation since the last sync.
+#[derive(Clone)]
+enum NameStep {
+    Create(String, FileNumber),
+    Rename(String, String, FileNumber),
+    Remove(String, FileNumber),
+}
+
+impl NameStep {
+    /// Applies the step, unless it depends on a step that was lost.
+    fn apply(&self, names: &mut BTreeMap<String, FileNumber>) {
+        match self {
+            NameStep::Create(name, file) => {
+                names.entry(name.clone()).or_insert(*file);
+            }
+            NameStep::Rename(from, to, file) => {
+                if names.get(from) == Some(file) {
+                    names.remove(from);
+                    names.insert(to.clone(), *file);
+                }
+            }
+            NameStep::Remove(name, file) => {
+                if names.get(name) == Some(file) {
+                    names.remove(name);
+                }
+            }
+        }
+    }
+}
+
+/// Maps names to files.
+#[derive(Clone, Default)]
+pub(super) struct Folder {
+    seen: BTreeMap<String, FileNumber>,
+    durable: BTreeMap<String, FileNumber>,
+    pending: Vec<NameStep>,
+}
+
+impl Folder {
+    pub(super) fn get(&self, name: &str) -> Option<FileNumber> {
+        self.seen.get(name).copied()
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        self.seen.keys().cloned().collect()
+    }
+
+    pub(super) fn files(&self) -> impl Iterator<Item = FileNumber> {
+        self.seen.values().copied()
+    }
+
+    /// Whether a crash could bring a name of this file back.
+    pub(super) fn may_return(&self, file: FileNumber) -> bool {
+        !self.pending.is_empty() || self.durable.values().any(|named| *named == file)
+    }
+
+    pub(super) fn create(&mut self, name: &str, file: FileNumber) {
+        self.step(NameStep::Create(name.to_owned(), file));
+    }
+
+    pub(super) fn rename(&mut self, from: &str, to: &str, file: FileNumber) {
+        self.step(NameStep::Rename(from.to_owned(), to.to_owned(), file));
+    }
+
+    pub(super) fn remove(&mut self, name: &str, file: FileNumber) {
+        self.step(NameStep::Remove(name.to_owned(), file));
+    }
+
+    fn step(&mut self, step: NameStep) {
+        step.apply(&mut self.seen);
+        self.pending.push(step);
+    }
+
+    pub(super) fn sync(&mut self) {
+        for step in self.pending.drain(..) {
+            step.apply(&mut self.durable);
+        }
+    }
+
+    pub(super) fn fail_sync(&mut self, landing: Landing, random: &mut SmallRng) {
+        let fates = landing.fates(self.pending.len(), random);
+        for (step, fate) in self.pending.drain(..).zip(fates) {
+            if fate == Fate::Whole || fate == Fate::Torn && random.random() {
+                step.apply(&mut self.durable);
+            }
+        }
+    }
+
+    pub(super) fn crash(&mut self, landing: Landing, random: &mut SmallRng) {
+        self.fail_sync(landing, random);
+        self.seen.clone_from(&self.durable);
     }
 }

@@ -1,9 +1,8 @@
 //! The simulated disk's public interface: [`Disk`], [`DiskFile`] and fault injection for tests.
 
 use super::{
-    fault::{Call, Fault},
-    folder::FileNumber,
-    gate::Gate,
+    content::FileNumber,
+    fault::{Call, Fault, Gate},
     state::{Crash, State},
 };
 use crate::disk::{Disk, DiskFile, DiskSpace};

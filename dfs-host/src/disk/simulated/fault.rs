@@ -1,5 +1,6 @@
-//! The faults that tests can inject into a simulated disk, and their schedule.
+//! The faults that tests can inject into a simulated disk, and a gate that blocks its syncs.
 
+use parking_lot::{Condvar, Mutex};
 use std::io;
 
 /// A fault to inject.
@@ -86,5 +87,28 @@ impl Faults {
 
     pub(super) fn clear(&mut self) {
         self.pending.clear();
+    }
+}
+
+/// Blocks all callers while closed.
+#[derive(Default)]
+pub(super) struct Gate {
+    closed: Mutex<bool>,
+    opened: Condvar,
+}
+
+impl Gate {
+    /// Closes the gate, or opens it and wakes all waiters.
+    pub(super) fn close(&self, closed: bool) {
+        *self.closed.lock() = closed;
+        self.opened.notify_all();
+    }
+
+    /// Waits until the gate is open.
+    pub(super) fn pass(&self) {
+        let mut closed = self.closed.lock();
+        while *closed {
+            self.opened.wait(&mut closed);
+        }
     }
 }

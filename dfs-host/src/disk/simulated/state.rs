@@ -1,9 +1,8 @@
 //! The lock-protected state of a simulated disk: folders, files, space, faults and random source.
 
 use super::{
-    content::{Content, Landing},
+    content::{Content, FileNumber, Folder, Landing},
     fault::{Call, Fault, Faults},
-    folder::{FileNumber, Folder},
 };
 use crate::disk::DiskSpace;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};

@@ -7,7 +7,7 @@ use dfs_proto::{
     error::FsError,
     id::{BlockId, InodeId, SessionId},
     service::{MasterResponse, PastAnswer, Taken},
-    session::{Event, Events, acquire::Acquired, space::SpaceGrant},
+    session::{Event, Events, SpaceGrant, acquire::Acquired},
 };
 
 /// The context of one reply.

@@ -3,7 +3,6 @@
 use super::{bounds::Bounds, reply::Reply, squash::Need};
 use crate::leader::Leader;
 use dfs_meta::{tables::rows::Holder, volumes::fence};
-use dfs_proto::session::late::OutboxChange;
 use dfs_proto::{
     activity::{ActivityReport, DIRECTORIES_MAX},
     change::{Change, Ticket},
@@ -11,10 +10,9 @@ use dfs_proto::{
     id::{InodeId, SessionId},
     service::{MasterRequest, Rights},
     session::{
-        acquire::{Acquisition, Intent, REVALIDATED_MAX},
-        distance::Survey,
-        space::SpaceRequest,
-        watch::{ADDED_MAX, Watch},
+        ADDED_MAX, SpaceRequest, Watch,
+        acquire::{Acquisition, Intent, REVALIDATED_MAX, Survey},
+        late::OutboxChange,
     },
     volume::{Standing, VolumeCall},
 };

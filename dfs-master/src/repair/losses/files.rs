@@ -9,8 +9,8 @@ use crate::repair::{
 use bytes::Bytes;
 use dfs_meta::{
     cold::Form,
-    history::{index, space::path_of},
     reader::Reader,
+    snapshots::{index, space::path_of},
     tables::{damage::Damage, txn::Rows},
 };
 use dfs_proto::{

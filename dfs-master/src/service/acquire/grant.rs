@@ -8,7 +8,10 @@ use crate::{leader::Leader, leader_base::unexpected};
 use dfs_meta::{
     blocks::extents,
     command::{Act, Outcome},
-    namespace::{directory, lookup, readdir::readdir},
+    namespace::{
+        directory,
+        lookup::{self, readdir},
+    },
     quota::defaults,
     tables::{
         rows::{InodeRow, OpenRow},

@@ -5,7 +5,10 @@
 
 use crate::{paged, sessions::Sessions};
 use dfs_meta::{
-    namespace::{directory, lookup, readdir::readdir},
+    namespace::{
+        directory,
+        lookup::{self, readdir},
+    },
     quota::account,
     tables::{
         ancestors::ancestors,

@@ -3,7 +3,7 @@
 use super::policy::Range;
 use crate::{
     blocks::{
-        allocate, collect_garbage,
+        collect_garbage,
         extents::{self, Map},
         retained, seal, space,
         uses::{Use, page, reach, replace_old, replace_present, uses, whole},
@@ -85,7 +85,7 @@ pub fn begin(
     replicas: &[MinionId],
     wants: Wants,
 ) -> Result<(), FsError> {
-    allocate::allocate(txn, session, block, replicas, wants).map(drop)
+    seal::allocate(txn, session, block, replicas, wants).map(drop)
 }
 
 /// Seals the new block once the copy is complete.

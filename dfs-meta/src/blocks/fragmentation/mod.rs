@@ -16,9 +16,10 @@ mod compaction;
 mod layout;
 pub mod policy;
 mod punch;
-mod visits;
 
 pub use compaction::{Move, alive, begin, end, moves, swap};
-pub use layout::{RANGES_MAX, Runs, Taken, splits_clones};
+pub use layout::{
+    MarkChange, RANGES_MAX, Runs, Taken, Visit, apply as change_marks, begin_search, search,
+    splits_clones,
+};
 pub use punch::{Holes, carried_out, decide, is_wasteful};
-pub use visits::{MarkChange, Visit, apply as change_marks, begin_search, search};

@@ -5,9 +5,8 @@
 use crate::{
     fsck::{
         balance::Suspects,
-        faults::FAULTS_MAX,
         fix::Fix,
-        pass::{Ended, Pass},
+        pass::{Ended, FAULTS_MAX, Pass},
     },
     tables::{
         damage::Damage,

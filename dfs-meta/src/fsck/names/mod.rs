@@ -2,7 +2,6 @@
 
 mod entries;
 mod links;
-mod survey;
 
 pub(super) use entries::check;
 pub(super) use links::Named;

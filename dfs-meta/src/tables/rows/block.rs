@@ -6,9 +6,11 @@
 //! - `Y block`: it may be partly dead.
 //! - `H block`: its punched ranges.
 //! - `J block`: it may have more replicas than required.
+//! - `r block`: bytes have moved out of it since one of the backups in `C K` began. Both need format level
+//! 14.
 
 use crate::tables::{
-    key::Key,
+    key::{Counter, Key},
     row::{Row, row},
 };
 use dfs_proto::{
@@ -196,7 +198,7 @@ impl BlockRow {
 impl Row for BlockRow {
     type Id<'a> = BlockId;
     const VERSION: u8 = 2;
-    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::BLOCK;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::BLOCK;
     const WHAT: &'static str = "block";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
@@ -255,7 +257,7 @@ impl FragmentedRow {
 impl Row for FragmentedRow {
     type Id<'a> = BlockId;
     const VERSION: u8 = 2;
-    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::FRAGMENTED;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::FRAGMENTED;
     const WHAT: &'static str = "fragmented block";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
@@ -276,11 +278,40 @@ pub struct HolesRow {
 
 row!(HolesRow, "holes of a block", id: BlockId => Key::Holes(id));
 
+/// The latest backups. Their numbers rise, also across leaders.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BackupRow {
+    /// The newest backup that has begun.
+    pub number: u64,
+    /// Its start.
+    pub began: Timestamp,
+    /// It refers only to blocks before this one.
+    pub before: BlockId,
+    /// Nothing is retained for backups with a lower number.
+    pub floor: u64,
+    /// The start of the newest backup that is known to be complete.
+    pub stored: Option<Timestamp>,
+    /// The time at which its blocks gave way for lack of space.
+    pub given_up: Option<Timestamp>,
+}
+
+row!(BackupRow, "backups", (): () => Key::Counter(Counter::Backup));
+
+/// Exempts a block from collection, punches and compaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RetainedRow {
+    /// The newest backup that had begun at the last move.
+    pub backup: u64,
+    /// The start of that backup.
+    pub began: Timestamp,
+}
+
+row!(RetainedRow, "retained block", id: BlockId => Key::Retained(id));
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::row;
-    use crate::tables::rows::golden;
+    use crate::tables::{row, rows::golden};
 
     fn row() -> BlockRow {
         let replica = |minion, health| (MinionId(minion), health);
@@ -398,5 +429,21 @@ mod tests {
             ..row
         };
         assert!(row.has_synced(501));
+    }
+
+    #[test]
+    fn backup_golden_bytes() {
+        let began = Timestamp::EPOCH;
+        let row = BackupRow {
+            number: 3,
+            began,
+            before: BlockId(9),
+            floor: 2,
+            stored: Some(began),
+            given_up: None,
+        };
+        golden::check((), &row, "434b", "01030000090201000000");
+        let row = RetainedRow { backup: 3, began };
+        golden::check(BlockId(9), &row, "720000000000000009", "01030000");
     }
 }

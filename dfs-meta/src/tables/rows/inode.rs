@@ -1,6 +1,11 @@
-//! The inode row (`I inode`): attributes, storage state, quota and policy.
+//! The inode row (`I inode`) with attributes, storage state, quota and policy, and extended attributes (`X
+//! inode name`).
 
-use crate::tables::{key::Key, row::Row};
+use crate::tables::{
+    key::Key,
+    row::{Row, row},
+};
+use bytes::Bytes;
 use dfs_proto::{
     attr::{Acls, Attr, FileKind},
     block::Copies,
@@ -224,7 +229,7 @@ impl InodeRow {
 impl Row for InodeRow {
     type Id<'a> = InodeId;
     const VERSION: u8 = 3;
-    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::rows::INODE;
+    const EARLIER: &'static [&'static [u8]] = crate::tables::earlier::INODE;
     const WHAT: &'static str = "inode";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
@@ -232,11 +237,18 @@ impl Row for InodeRow {
     }
 }
 
+/// The value.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct XattrRow(pub Bytes);
+
+row!(XattrRow, "extended attribute", (inode, name): (InodeId, &'a [u8]) => Key::Xattr {
+    inode, name
+});
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::row;
-    use crate::tables::rows::golden;
+    use crate::tables::{row, rows::golden};
 
     #[test]
     fn golden_bytes() {
@@ -298,5 +310,16 @@ mod tests {
         assert_eq!(modified(50, Some(50)), (50, 0));
         assert_eq!(modified(50, Some(9500)), (9000, 1), "a late change");
         assert_eq!(modified(50, None), (9000, 0), "an earlier level");
+    }
+
+    #[test]
+    fn xattr_golden_bytes() {
+        let row = XattrRow(Bytes::from_static(b"\xff"));
+        golden::check(
+            (InodeId(3), &b"user.a"[..]),
+            &row,
+            "580000000000000003757365722e61",
+            "0101ff",
+        );
     }
 }

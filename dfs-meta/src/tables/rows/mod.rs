@@ -1,31 +1,22 @@
 //! The row types of the tables, each with a golden test of its on-disk encoding.
 
-mod backup;
 mod block;
 mod cold;
 mod counter;
 mod dirent;
 mod extent;
-mod history;
 mod index;
-mod inline;
 mod inode;
 mod late;
-mod lock;
 mod machines;
-mod minion;
 mod quota;
-mod reply;
-mod scattered;
 mod session;
+mod snapshots;
 mod trust;
-mod volume;
-mod xattr;
 
-pub use backup::{BackupRow, RetainedRow};
 pub use block::{
-    AmpleRow, BlockRow, BlockState, FragmentedRow, HolesRow, ReplicaHealth, UnusedRow, Wants,
-    WritingRow,
+    AmpleRow, BackupRow, BlockRow, BlockState, FragmentedRow, HolesRow, ReplicaHealth, RetainedRow,
+    UnusedRow, Wants, WritingRow,
 };
 pub use cold::{ColdRow, DeclinedRow, Shard, SpareRow, StripeRow};
 pub use counter::{
@@ -33,29 +24,27 @@ pub use counter::{
     PositionRow, RecoveredRow, ReservedInodesRow, TotalsRow,
 };
 pub use dirent::{DirentRow, ListingRow};
-pub use extent::{ExtentId, ExtentRow, TrimRow, UseId, UseRow};
-pub use history::{
+pub use extent::{
+    ExtentId, ExtentRow, InlineRow, ScatteredRow, Stretch, TrimRow, UnmarkedRow, UseId, UseRow,
+};
+pub use index::{EndingRow, IndexRow, LinkRow};
+pub use inode::{Body, Exclusion, InodeRow, Moment, XattrRow};
+pub use late::{LateRow, LostLocksRow, OutboxRow, RedoRow};
+pub use machines::{
+    Absence, EventRow, Fact, FactsRow, MachinesRow, MinionRow, MountRecord, StoredToken, UpkeepRow,
+};
+pub use quota::{
+    ChargeRow, Counted, Former, FormerPolicyRow, Holder, PolicyRow, QuotaRow, QuotaRuleRow,
+    UncountedRow, VolumeRow,
+};
+pub use session::{
+    AbandonedRow, LockRow, LockedRow, OpenRow, ProgressRow, Remembered, ReplyRow, SessionRow,
+};
+pub use snapshots::{
     Aim, Cause, Claim, Cloning, EraRow, HistoryRow, Job, JobPin, JobsRow, Named, OffsiteRow,
     PinsRow, Running, RunningRow, Snapshot, SnapshotSpaceRow, TrashRow, UndoRow, UndoneRow,
 };
-pub use index::{EndingRow, IndexRow, LinkRow};
-pub use inline::InlineRow;
-pub use inode::{Body, Exclusion, InodeRow, Moment};
-pub use late::{LateRow, LostLocksRow, OutboxRow, RedoRow};
-pub use lock::{LockRow, LockedRow};
-pub use machines::{
-    Absence, EventRow, Fact, FactsRow, MachinesRow, MountRecord, StoredToken, UpkeepRow,
-};
-pub use minion::MinionRow;
-pub use quota::{
-    ChargeRow, Counted, FormerPolicyRow, PolicyRow, QuotaRow, QuotaRuleRow, UncountedRow,
-};
-pub use reply::{ProgressRow, Remembered, ReplyRow};
-pub use scattered::{ScatteredRow, Stretch, UnmarkedRow};
-pub use session::{AbandonedRow, OpenRow, SessionRow};
 pub use trust::{AuditRow, IdentityRow, LenientRow, RenewalRow, SecurityRow};
-pub use volume::{Former, Holder, VolumeRow};
-pub use xattr::XattrRow;
 
 /// Golden tests, which pin each row version's on-disk bytes.
 #[cfg(test)]

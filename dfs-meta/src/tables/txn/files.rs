@@ -6,13 +6,13 @@
 //! A copy holds no view between its steps. Each step appends the next rows of the current checkpoint,
 //! and each checkpoint also updates the rows that the copy has. Both files are equal after the last step.
 
+use super::read::Pair;
 use crate::tables::{
     damage::Damage,
     rows::PositionRow,
     txn::{
         lmdb::{LmdbBase, sync_folder},
         overlay::Overlay,
-        pairs::Pair,
         read::Direction,
     },
 };

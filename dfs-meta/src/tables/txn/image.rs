@@ -1,4 +1,4 @@
-//! Streams a checkpoint's rows as an image, for a follower, a backup or another engine.
+//! Streams a checkpoint's rows as an image, for a follower or a backup, and loads one with bounded memory.
 //!
 //! ```text
 //! "dfs tables 1\n"   then rows: key length u16 LE, value length u32 LE, key, value
@@ -7,11 +7,16 @@
 //!
 //! Rows are in key order. A truncated or corrupt stream is rejected as a whole.
 
+use super::read::Pair;
 use crate::tables::{
     damage::Damage,
     key::{KEY_BYTES_MAX, KeyRange},
+    row::{self, Row},
     rows::PositionRow,
-    txn::{base::BaseView, pairs::Pair, read::Direction},
+    txn::{
+        base::{BaseView, NewBase},
+        read::Direction,
+    },
 };
 use std::io::{self, Write};
 
@@ -91,7 +96,7 @@ impl Write for Summed<&mut dyn Write> {
     }
 }
 
-pub(super) fn not_whole(why: impl std::fmt::Display) -> Damage {
+fn not_whole(why: impl std::fmt::Display) -> Damage {
     Damage::Content(format!(
         "the image is damaged or incomplete ({why}); nothing was changed: fetch it again"
     ))
@@ -177,5 +182,73 @@ impl ImageDecoder {
     /// Whether the stream has ended with the right checksum.
     pub fn is_complete(&self) -> bool {
         self.is_complete
+    }
+}
+
+/// The bytes of an image that one transaction writes.
+const PIECE_BYTES: usize = 4 << 20;
+
+/// An image that is being loaded beside the tables. Dropping it frees its space.
+pub struct Incoming {
+    base: NewBase,
+    decoder: ImageDecoder,
+    waiting: Vec<u8>,
+    position: PositionRow,
+}
+
+impl Incoming {
+    pub(super) fn of(base: NewBase) -> Incoming {
+        Incoming {
+            base,
+            decoder: ImageDecoder::default(),
+            waiting: Vec::new(),
+            position: PositionRow::default(),
+        }
+    }
+
+    /// Takes the next bytes of the stream. Blocks. After an error, the image must be dropped.
+    pub fn extend(&mut self, bytes: &[u8]) -> Result<(), Damage> {
+        self.waiting.extend_from_slice(bytes);
+        match self.waiting.len() >= PIECE_BYTES {
+            true => self.write(),
+            false => Ok(()),
+        }
+    }
+
+    /// Takes the rest of the stream.
+    pub(super) fn read_from(&mut self, from: &mut dyn io::Read) -> Result<(), Damage> {
+        loop {
+            let mut piece = io::Read::take(&mut *from, PIECE_BYTES as u64);
+            if io::Read::read_to_end(&mut piece, &mut self.waiting).map_err(not_whole)? == 0 {
+                return Ok(());
+            }
+            self.write()?;
+        }
+    }
+
+    /// Writes the last rows, and fails unless the stream was intact.
+    pub fn finish(&mut self) -> Result<(), Damage> {
+        self.write()?;
+        self.decoder
+            .is_complete()
+            .then_some(())
+            .ok_or_else(|| not_whole("its end is missing"))
+    }
+
+    pub(super) fn into_parts(mut self) -> Result<(NewBase, PositionRow), Damage> {
+        self.finish()?;
+        Ok((self.base, self.position))
+    }
+
+    fn write(&mut self) -> Result<(), Damage> {
+        let (mut rest, key) = (&self.waiting[..], PositionRow::key(()).bytes());
+        let rows = self.decoder.decode(&mut rest)?;
+        if let Ok(at) = rows.binary_search_by_key(&&*key, |row| row.0) {
+            self.position = row::decode(&key, rows[at].1)?;
+        }
+        self.base.append(&rows)?;
+        let taken = self.waiting.len() - rest.len();
+        self.waiting.drain(..taken);
+        Ok(())
     }
 }

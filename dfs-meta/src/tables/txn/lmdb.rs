@@ -5,6 +5,7 @@
 //! for the maximum size is reserved at start, so the map never grows under a reader. The file
 //! itself is only as large as its rows need.
 
+use super::read::{Pair, Pairs};
 use crate::tables::{
     damage::Damage,
     key::KeyRange,
@@ -13,7 +14,6 @@ use crate::tables::{
     txn::{
         cut,
         overlay::Overlay,
-        pairs::{Pair, Pairs},
         read::Direction,
         read_ahead::{ReadAhead, UNIT_BYTES},
     },

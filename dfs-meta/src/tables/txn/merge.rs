@@ -14,7 +14,7 @@ use std::{cmp::Ordering, collections::btree_map, ops::ControlFlow};
 
 /// The next change of one layer.
 struct Head<'a> {
-    changes: btree_map::Range<'a, super::short_key::ShortKey, Slot>,
+    changes: btree_map::Range<'a, super::overlay::ShortKey, Slot>,
     next: Option<(&'a [u8], &'a Slot)>,
     direction: Direction,
 }

@@ -13,31 +13,24 @@
 
 mod base;
 mod cut;
-mod draft;
 mod files;
 #[cfg(test)]
 mod files_tests;
 mod image;
-mod incoming;
 mod interrupt;
 mod lmdb;
-mod memory;
 mod merge;
 mod overlay;
-mod pairs;
 mod read;
 mod read_ahead;
-mod short_key;
 mod store;
 mod transaction;
 mod view;
 
-pub use draft::{Draft, Drafted};
-pub use image::{Image, ImageDecoder};
-pub use incoming::Incoming;
+pub use base::MemoryTables;
+pub use image::{Image, ImageDecoder, Incoming};
 pub use interrupt::interruptible;
-pub use memory::MemoryTables;
 pub use read::{Direction, Each, Read, Rows};
-pub use store::{Rewriter, Settings, Storage, Stored, Tables};
+pub use store::{Draft, Drafted, Rewriter, Settings, Storage, Stored, Tables};
 pub use transaction::Txn;
 pub use view::View;

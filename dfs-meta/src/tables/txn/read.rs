@@ -107,3 +107,9 @@ pub trait Rows: Read {
 }
 
 impl<T: Read + ?Sized> Rows for T {}
+
+/// A key and its value.
+pub(super) type Pair<'a> = (&'a [u8], &'a [u8]);
+
+/// Pairs in order.
+pub(super) type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair<'a>, Damage>> + 'a>;

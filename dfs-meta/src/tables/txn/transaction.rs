@@ -6,6 +6,7 @@
 mod retire;
 
 use self::retire::{Fate, fate, last_saved};
+use super::overlay::ShortKey;
 use crate::tables::{
     damage::Damage,
     key::{Class, EndingId, Key, KeyRange},
@@ -18,7 +19,6 @@ use crate::tables::{
         merge,
         overlay::{Overlay, Slot},
         read::{Direction, Each, Read, Rows},
-        short_key::ShortKey,
         view::View,
     },
     version::{End, Version, stamped, unstamped},

@@ -1,7 +1,7 @@
 //! Tests the names that the undo of a command restores or lists, and their snapshots.
 
 use crate::{
-    history::plan::{Plan, aim},
+    snapshots::plan::{Plan, aim},
     tables::rows::Job,
     tests::versions::script::{Script, names},
 };

@@ -1,10 +1,10 @@
 //! Tests the causes in the versions of entries, and the earlier directories of a path.
 
 use crate::{
-    history::{earlier::directories, space::Survey},
+    snapshots::{query::earlier_directories, space::Survey},
     tables::{
         key::{Key, all},
-        past::versions,
+        snapshot::versions,
         version::End,
     },
     tests::versions::script::{Script, names},
@@ -80,7 +80,7 @@ fn a_path_has_each_directory_only_while_all_its_names_held() {
         Script::after("mkdir x; mkdir x/b; snap; mv x a; snap; mv a/b c; mv c a/b; snap");
     let first = bench.inode("a/b").unwrap();
     bench.run("mv a x; mkdir a; put a/b; snap; rm a/b; mkdir a/b");
-    let found = directories(&bench.reader().view_tables(), InodeId::ROOT, &names("a/b"));
+    let found = earlier_directories(&bench.reader().view_tables(), InodeId::ROOT, &names("a/b"));
     assert_eq!(
         found.unwrap(),
         [(bench.inode("a/b").unwrap(), 4..u32::MAX), (first, 1..3)]

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     command::{Act, HistoryChange},
     fsck::{Fix, audit},
-    history::{
+    snapshots::{
         diff::{Comparison, PRESENT, Side},
         expiry::Sweep,
         index, query,

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     command::{Act, HistoryChange, Outcome},
-    history::{
+    snapshots::{
         audit,
         forget::Step,
         pins::{self, PinChange},

@@ -4,16 +4,16 @@ use crate::{
     bench::{Bench, allocate, placement},
     command::{Act, Grant, HistoryChange, Outcome},
     fsck::{Faults, audit},
-    history::{
-        earlier,
-        forget::{Search, Step},
-    },
     oracle::check,
     reader::Reader,
+    snapshots::{
+        forget::{Search, Step},
+        query,
+    },
     tables::{
         key::{Key, KeyBytes, all},
-        past::{Past, versions},
         rows::{DirentRow, ExtentRow, HistoryRow, InodeRow},
+        snapshot::{Past, versions},
         txn::Rows,
     },
 };
@@ -240,7 +240,7 @@ impl Script {
     pub(crate) fn search(&self, path: &str, owner: Option<u32>) -> Search {
         let (mut path, reader) = (names(path), self.reader());
         let name = path.pop();
-        let places = earlier::directories(&reader.view_tables(), InodeId::ROOT, &path);
+        let places = query::earlier_directories(&reader.view_tables(), InodeId::ROOT, &path);
         Search::new(places.unwrap(), name, owner)
     }
 

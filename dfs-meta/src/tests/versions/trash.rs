@@ -5,7 +5,7 @@ use super::{
     random::change,
     script::{Script, names},
 };
-use crate::{command::HistoryChange, history::plan::aim, tables::rows::Aim};
+use crate::{command::HistoryChange, snapshots::plan::aim, tables::rows::Aim};
 use dfs_proto::{
     change::{Remover, RemoverKind},
     id::InodeId,

@@ -4,4 +4,4 @@ mod lend;
 mod pieces;
 
 pub(crate) use pieces::READ_BYTES_MAX;
-pub(in crate::store) use pieces::{Buffers, ReadFailure};
+pub(super) use pieces::{Buffers, ReadFailure};

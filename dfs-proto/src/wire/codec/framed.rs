@@ -5,10 +5,9 @@
 
 use super::{
     frame::WireError,
-    heartbeat::Heartbeat,
+    heartbeat::{Heartbeat, Stall},
     message::{Incoming, Outgoing},
     reader::Reader,
-    stall::Stall,
     writer::Writer,
 };
 use crate::wire::transport::Link;

@@ -6,7 +6,6 @@ mod framed;
 mod heartbeat;
 mod message;
 mod reader;
-mod stall;
 mod writer;
 
 pub use buffers::{Buffer, trim_buffers};

@@ -2,11 +2,11 @@
 //!
 //! A process thus leaves a frozen or unreachable leader as soon as its successor serves.
 
-use super::padding::Padding;
 use super::{leader::Knowledge, peer::PoolSettings, remembered::Remembered};
-use crate::{log::SignedMark, payload::Payload, service::Question};
 use crate::{
-    service::{Located, LocatorClient},
+    log::SignedMark,
+    payload::Payload,
+    service::{Located, LocatorClient, Question},
     wire::{
         client::Client,
         deadline::within,
@@ -21,7 +21,7 @@ use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -296,5 +296,35 @@ async fn listen(link: LocatorClient, address: &Address, knowledge: &watch::Sende
             );
         }
         last = Some(located);
+    }
+}
+
+/// Fills an Ethernet frame.
+const FRAME_BYTES: usize = 1500;
+const FRAME_INTERVAL: Duration = Duration::from_millis(1400);
+/// Fills a jumbo frame.
+static JUMBO: [u8; 9000] = [0; 9000];
+const JUMBO_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The times of the next padded calls. The default begins with the largest.
+#[derive(Default)]
+pub struct Padding {
+    frame: Option<Instant>,
+    jumbo: Option<Instant>,
+}
+
+impl Padding {
+    /// The padding of a call that begins now; often empty.
+    pub fn due(&mut self) -> Payload {
+        let now = Instant::now();
+        if Some(now) < self.frame {
+            return Payload(Bytes::new());
+        }
+        self.frame = Some(now + FRAME_INTERVAL);
+        if Some(now) < self.jumbo {
+            return Payload(Bytes::from_static(&JUMBO[..FRAME_BYTES]));
+        }
+        self.jumbo = Some(now + JUMBO_INTERVAL);
+        Payload(Bytes::from_static(&JUMBO))
     }
 }

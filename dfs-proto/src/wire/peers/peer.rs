@@ -3,9 +3,8 @@
 //! Each attempt runs as its own task. It survives cancelled callers, and concurrent callers share
 //! it. A caller soon turns to another peer, but the attempt continues: a distant peer needs seconds.
 
-use super::expected::Expected;
 use crate::{
-    id::FilesystemId,
+    id::{FilesystemId, MinionId},
     wire::{
         client::Client,
         dial::{Dialed, dial_as},
@@ -16,7 +15,7 @@ use crate::{
     },
 };
 use backon::{BackoffBuilder, ExponentialBuilder};
-use dfs_trust::Credentials;
+use dfs_trust::{Credentials, IdentityId};
 use futures::{
     FutureExt, StreamExt,
     future::{BoxFuture, Shared},
@@ -311,6 +310,64 @@ impl<C: Client> Peer<C> {
                 Ok(None) => return Err(failed),
                 Err(_) => {}
             }
+        }
+    }
+}
+
+/// The minion that must answer at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExpectedMinion {
+    /// The number that the peer must claim.
+    pub minion: MinionId,
+    /// The identity that the peer must have; `None` accepts any minion of the file system.
+    pub identity: Option<IdentityId>,
+}
+
+impl From<MinionId> for ExpectedMinion {
+    fn from(minion: MinionId) -> ExpectedMinion {
+        (minion, None).into()
+    }
+}
+
+impl From<(MinionId, Option<IdentityId>)> for ExpectedMinion {
+    fn from((minion, identity): (MinionId, Option<IdentityId>)) -> ExpectedMinion {
+        ExpectedMinion { minion, identity }
+    }
+}
+
+/// The conditions on a peer beyond its role.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Expected {
+    pub(super) minion: Option<MinionId>,
+    pub(super) identity: Option<IdentityId>,
+}
+
+impl Expected {
+    pub(super) fn minion(expected: impl Into<ExpectedMinion>) -> Expected {
+        let ExpectedMinion { minion, identity } = expected.into();
+        let minion = Some(minion);
+        Expected { minion, identity }
+    }
+
+    /// Rejects another peer. A peer lacks an identity only where the policy allows that.
+    pub(super) fn check(&self, dialed: Dialed, address: &Address) -> Result<Dialed, DialError> {
+        let (address, found) = (address.clone(), dialed.welcome.minion);
+        if let Some(expected) = self.minion.filter(|_| found != self.minion) {
+            return Err(DialError::WrongMinion {
+                address,
+                expected,
+                found,
+            });
+        }
+        match (self.identity, dialed.peer) {
+            (Some(expected), Some(found)) if found.id != expected => {
+                Err(DialError::WrongIdentity {
+                    address,
+                    expected,
+                    found,
+                })
+            }
+            _ => Ok(dialed),
         }
     }
 }

@@ -5,10 +5,7 @@
 //! unreachable peer fail fast until the next attempt is due. The pool detects a broken link and
 //! replaces it on the next call.
 
-use super::{
-    expected::{Expected, ExpectedMinion},
-    peer::{Peer, PoolSettings},
-};
+use super::peer::{Expected, ExpectedMinion, Peer, PoolSettings};
 use crate::wire::{client::Client, dial_error::DialError, keyring::Keyring, transport::Address};
 use dfs_trust::IdentityId;
 use parking_lot::Mutex;

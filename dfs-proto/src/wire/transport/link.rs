@@ -1,7 +1,10 @@
 //! A byte-stream connection that hides whether it runs over TLS, TCP, a Unix socket or memory.
 //!
-//! A transport only has to be `AsyncRead + AsyncWrite`. A link stores its peer's address for logs,
-//! and updates its [`LinkWatch`] when it closes.
+//! A transport only has to be `AsyncRead + AsyncWrite`. A link stores its peer's address for logs, and
+//! updates its [`LinkWatch`] when it closes.
+//!
+//! A daemon whose state has one thread can give its links further threads. Requests still run on the runtime
+//! of their service, and begin in the order of their link.
 
 use futures::future::BoxFuture;
 use std::{
@@ -9,7 +12,7 @@ use std::{
     net::IpAddr,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll},
@@ -17,6 +20,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, BufReader, DuplexStream, ReadBuf},
     net::{TcpStream, UnixStream},
+    runtime::Handle,
 };
 use tokio_rustls::TlsStream;
 
@@ -268,5 +272,25 @@ impl AsyncWrite for Link {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         carried!(self, stream => Pin::new(stream).poll_shutdown(cx))
+    }
+}
+
+static THREADS: OnceLock<Handle> = OnceLock::new();
+
+/// Has this runtime carry all later links. Only the first call counts.
+pub fn carry_links_on(runtime: Handle) {
+    THREADS.get_or_init(|| runtime);
+}
+
+/// The runtime of the links, if they have their own.
+pub(crate) fn runtime() -> Option<&'static Handle> {
+    THREADS.get()
+}
+
+/// Moves a socket to the poller of those threads. `register` must add it to the current one.
+pub(super) fn adopt<S>(socket: S, register: fn(S) -> io::Result<S>) -> io::Result<S> {
+    match runtime().map(Handle::enter) {
+        Some(_entered) => register(socket),
+        None => Ok(socket),
     }
 }

@@ -1,11 +1,13 @@
 //! Binds a TCP, Unix-socket or in-memory address and accepts links on it.
 
 use super::{address::Address, link::Link, memory::MemoryListener, tcp, unix::SocketFile};
-use crate::log::SignedMark;
-use crate::wire::{
-    admission::{Admission, Caller},
-    handshake::ServiceKind,
-    keyring::Keyring,
+use crate::{
+    log::SignedMark,
+    wire::{
+        accept::{Admission, Caller},
+        handshake::ServiceKind,
+        keyring::Keyring,
+    },
 };
 use std::{io, sync::Arc};
 use tokio::net::TcpListener;

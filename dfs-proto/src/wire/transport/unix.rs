@@ -1,6 +1,6 @@
 //! Links over Unix sockets, which cost half the CPU time of TCP within one host.
 
-use super::{link::Link, threads};
+use super::link::{self, Link};
 use std::{
     fs, io,
     os::{
@@ -103,7 +103,7 @@ pub(crate) async fn connect(path: &Path) -> io::Result<Link> {
 }
 
 fn link(stream: UnixStream, peer: &str) -> io::Result<Link> {
-    let stream = threads::adopt(stream, |stream| UnixStream::from_std(stream.into_std()?))?;
+    let stream = link::adopt(stream, |stream| UnixStream::from_std(stream.into_std()?))?;
     Ok(Link::unix(stream, peer))
 }
 

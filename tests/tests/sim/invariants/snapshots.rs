@@ -4,13 +4,15 @@ use crate::{
     invariants::copies::{self, PATIENCE},
     world::World,
 };
-use dfs_meta::cold::form;
-use dfs_meta::tables::{
-    damage::Damage,
-    key::all,
-    past::Past,
-    rows::{Body, DirentRow, ExtentRow, HistoryRow, InlineRow, InodeRow},
-    txn::{Read, Rows},
+use dfs_meta::{
+    cold::form,
+    tables::{
+        damage::Damage,
+        key::all,
+        rows::{Body, DirentRow, ExtentRow, HistoryRow, InlineRow, InodeRow},
+        snapshot::Past,
+        txn::{Read, Rows},
+    },
 };
 use dfs_proto::{
     block::Capability,

@@ -4,8 +4,8 @@ use crate::{
     reader::Reader,
     tables::{
         key::{Key, all},
-        past::Past,
         rows::{DirentRow, ExtentRow, InlineRow, InodeRow, XattrRow},
+        snapshot::Past,
         txn::Read,
     },
 };

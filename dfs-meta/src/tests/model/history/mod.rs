@@ -13,12 +13,14 @@ use crate::{
     apply::Storage,
     command::{Act, Command, CompactionStep, HistoryChange, MarkChange, Outcome, ReplicaNews},
     fsck::{Faults, audit},
-    history::{expiry::Sweep, index},
     oracle::check,
     reader::moves,
-    tables::{key::all, past::Past, rows::HistoryRow, txn::Rows},
-    tests::differences,
-    tests::model::{Pair, driver::Driver, steps},
+    snapshots::{expiry::Sweep, index},
+    tables::{key::all, rows::HistoryRow, snapshot::Past, txn::Rows},
+    tests::{
+        differences,
+        model::{Pair, driver::Driver, steps},
+    },
 };
 use copy::{Copy, Origins};
 use dfs_proto::{

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     command::{Act, Grant, HistoryChange},
-    history::{plan::Plan, query},
+    snapshots::{plan::Plan, query},
     tables::rows::Job,
     tests::model::{driver::Driver, steps},
 };

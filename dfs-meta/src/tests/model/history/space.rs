@@ -3,7 +3,7 @@
 use super::Historian;
 use crate::{
     command::{Act, HistoryChange},
-    history::space::{SpaceChange, Survey, has_versions},
+    snapshots::space::{SpaceChange, Survey, has_versions},
     tables::{
         key::{Key, all},
         rows::InodeRow,

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     command::{Act, Grant, JobStep, Outcome},
-    history::{
+    snapshots::{
         plan::{Plan, aim},
         turns::running,
     },

@@ -8,7 +8,7 @@ use super::{
     LOCK, ROOT, World, files,
 };
 use dfs_client::{Dfs, Error, Program};
-use dfs_proto::{attr::SetAttr, change::RenameMode, id::InodeId, session::watch::Watch};
+use dfs_proto::{attr::SetAttr, change::RenameMode, id::InodeId, session::Watch};
 
 async fn overwrite(dfs: &Dfs, inode: InodeId, at: u64, bytes: &[u8]) {
     let file = open(dfs, inode).await;

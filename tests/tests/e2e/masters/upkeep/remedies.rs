@@ -53,7 +53,7 @@ fn each_alarm_with_a_command_has_a_test() {
 fn each_dfs_command_of_a_remedy_exists_with_its_options() {
     let files = [
         "dfs-host/src/report/problem.rs",
-        "dfs-host/src/report/advice.rs",
+        "dfs-host/src/report/text.rs",
         "dfs-console/src/verdict.rs",
     ];
     let text = String::from_iter(files.map(source));

@@ -6,7 +6,6 @@
 use super::fake::{heartbeat, registration};
 use crate::trust::world::hello;
 use bytes::Bytes;
-use dfs_proto::session::{distance::Survey, watch::Watch};
 use dfs_proto::{
     block::Capability,
     change::{Change, Ticket},
@@ -22,9 +21,8 @@ use dfs_proto::{
         Retention, Rights, Subject, TablesCheckRequest, TrustRequest, UndoRequest, UndoScope,
     },
     session::{
-        LockKind, LockWish,
-        acquire::{Acquisition, Intent},
-        space::SpaceRequest,
+        LockKind, LockWish, SpaceRequest, Watch,
+        acquire::{Acquisition, Intent, Survey},
     },
     view::Limits,
 };

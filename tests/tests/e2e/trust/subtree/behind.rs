@@ -9,9 +9,8 @@ use dfs_proto::{
     id::InodeId,
     service::Rights,
     session::{
-        acquire::{Acquired, Acquisition, Intent},
+        acquire::{Acquired, Acquisition, Intent, Survey},
         batch::Deferred,
-        distance::Survey,
     },
     time::Timestamp,
 };

@@ -12,7 +12,7 @@ use dfs_proto::{
     extent::FileRange,
     id::InodeId,
     service::{AdminClient, Rights},
-    session::{LockKind, LockWish, space::SpaceRequest, watch::Watch},
+    session::{LockKind, LockWish, SpaceRequest, Watch},
     time::Timestamp,
     view::Limits,
 };
