@@ -13,7 +13,7 @@ use crate::{
     append::{Appender, Fenced},
     cold::{Blocks, Links},
     flights::Flights,
-    guard::{Gate, Guarded, secured},
+    guard::{Gate, Guarded, gate},
     heartbeat::{HeartbeatLoop, Introduction},
     hotplug::{Hotplug, is_accepted},
     masters,
@@ -151,7 +151,7 @@ async fn start_on(
     let keyring = identity::keyring(settings.identity.as_deref(), Role::Minion);
     let keyring = keyring.map_err(DaemonError::Setting)?;
     let (store, catalog, owner) = disks::start(&settings, disks, Arc::clone(&clock), seed).await?;
-    if secured::is_recorded(&store) {
+    if gate::is_secured(&store) {
         keyring.require_identity();
     }
     for (drive, lock) in store.drives().iter().zip(locks) {

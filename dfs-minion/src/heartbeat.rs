@@ -4,13 +4,12 @@
 //! The minion serves without a master, but accepts capabilities only for a limited time (T6).
 
 mod report;
-mod state;
 
-use crate::masters::Whereabouts;
 use crate::{
     append::Fenced,
-    guard::{Gate, secured},
+    guard::{Gate, gate},
     marker::Marker,
+    masters::Whereabouts,
     orders::Orders,
     service::SharedIdentity,
     standby::Master,
@@ -237,7 +236,7 @@ impl HeartbeatLoop {
         self.announce(master, &registered);
         let interval = Duration::from_millis(u64::from(registered.heartbeat_interval_ms.max(10)));
         let (mut ticks, mut is_described) = (tokio::time::interval(interval), false);
-        let mut observer = state::Observer::default();
+        let mut observer = report::Observer::default();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -276,7 +275,7 @@ impl HeartbeatLoop {
         self.lost.clear();
         self.join(registered).await?;
         if self.control.keyring().principal().is_some() {
-            secured::record(&self.store);
+            gate::record_secured(&self.store);
         }
         Ok(())
     }
@@ -287,7 +286,7 @@ impl HeartbeatLoop {
         master: &Chosen,
         client: &ControlClient,
         registered: &Registered,
-        observer: &mut state::Observer,
+        observer: &mut report::Observer,
     ) -> Result<(), Ended> {
         if let Some(news) = observer.due(&self.store, registered) {
             let answer = client.observe(within(TIMEOUT), news);
@@ -330,7 +329,7 @@ impl HeartbeatLoop {
         registered: &Registered,
     ) -> Result<bool, Ended> {
         let up = self.gate.now().saturating_sub(self.started);
-        let description = state::description(&self.store, registered, up);
+        let description = report::description(&self.store, registered, up);
         let is_final = description.drains.is_empty();
         let answer = client.describe(within(TIMEOUT), description);
         self.answered(master, master.target.call(answer).await)?;
@@ -379,7 +378,7 @@ impl HeartbeatLoop {
             host: self.introduction.host.clone(),
             rack: self.introduction.rack.clone(),
             build: self.introduction.build.clone(),
-            disks: state::disks(&self.store),
+            disks: report::disks(&self.store),
         }
     }
 
@@ -444,7 +443,7 @@ impl HeartbeatLoop {
         registered: &Registered,
     ) -> Result<HeartbeatAnswer, Ended> {
         self.note_failures();
-        state::measure(&self.store);
+        report::measure(&self.store);
         let finished = self.orders.finished();
         let acknowledged = finished.len();
         let changed = self.store.take_changed(REPORT_PAGE_MAX);
@@ -494,9 +493,9 @@ impl HeartbeatLoop {
         Heartbeat {
             minion: registered.minion,
             incarnation: registered.incarnation,
-            disks: state::disks(&self.store),
-            scrub_late_ms: state::scrub_late_ms(&self.store),
-            volumes: state::volumes(&self.store),
+            disks: report::disks(&self.store),
+            scrub_late_ms: report::scrub_late_ms(&self.store),
+            volumes: report::volumes(&self.store),
             finished: Vec::new(),
             changed: Vec::new(),
             lost: Vec::new(),

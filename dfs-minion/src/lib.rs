@@ -7,7 +7,6 @@
 mod append;
 mod cold;
 pub mod daemon;
-mod fetch;
 mod flights;
 mod format;
 mod guard;

@@ -1,10 +1,18 @@
 //! Leaves programs their share of the network, and applies the optional `background-rate`.
 //!
-//! While programs use this minion or one of its sources, background transfers take half of the link.
-//! The fastest recent transfer gives its speed. `store/lane.rs` shares the disks.
+//! While programs use this minion or one of its sources, background transfers take half of the link. The
+//! fastest recent transfer gives its speed. `store/load.rs` shares the disks.
 
+use dfs_proto::{
+    block::Capability,
+    error::BlockError,
+    id::BlockId,
+    service::{BlockBytes, MinionClient},
+    wire::within,
+};
 use parking_lot::Mutex;
 use std::time::Duration;
+use tarpc::client::RpcError;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -84,7 +92,7 @@ impl Pace {
     }
 
     /// Records that programs use a source.
-    pub(crate) fn note_busy_source(&self) {
+    fn note_busy_source(&self) {
         *self.busy_source.lock() = Some(Instant::now());
     }
 
@@ -134,7 +142,7 @@ impl Pace {
     }
 
     /// Records the time that a transfer has spent on the network.
-    pub(crate) fn note_transfer(&self, bytes: usize, took: Duration) {
+    fn note_transfer(&self, bytes: usize, took: Duration) {
         if bytes < SAMPLE_BYTES_MIN {
             return;
         }
@@ -147,6 +155,27 @@ impl Pace {
             None => (rate, now),
         });
     }
+}
+
+/// Reads the whole pieces that cover a range.
+pub(crate) async fn fetch(
+    pace: &Pace,
+    client: MinionClient,
+    limit: Duration,
+    capability: Capability,
+    block: BlockId,
+    (start, end): (u32, u32),
+) -> Result<Result<BlockBytes, BlockError>, RpcError> {
+    let (began, context) = (Instant::now(), within(limit));
+    let reply = client.read_in_background(context, capability, block, start, end);
+    Ok(reply.await?.map(|reply| {
+        if reply.is_busy {
+            pace.note_busy_source();
+        }
+        let took = began.elapsed().saturating_sub(reply.took);
+        pace.note_transfer(reply.read.bytes.len(), took);
+        reply.read
+    }))
 }
 
 #[cfg(test)]

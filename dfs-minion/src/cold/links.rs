@@ -3,7 +3,7 @@
 use super::codec::Built;
 use crate::{
     append::{Appender, expected},
-    fetch::fetch,
+    pace::fetch,
     standby::Master,
     store::{READ_BYTES_MAX, Store, Work},
 };

@@ -1,9 +1,11 @@
-//! The block keys and revocations from the latest heartbeat reply, and their expiry.
+//! The block keys and revocations from the latest heartbeat reply, and the file `secured`, which keeps the
+//! blocks closed after the loss of the identity (T1).
 //!
-//! They are held only in memory. A minion without a master cannot learn of revocations, so it stops
-//! accepting capabilities (T6).
+//! Keys and revocations are held only in memory. A minion without a master cannot learn of revocations, so it
+//! stops accepting capabilities (T6).
 
-use dfs_host::clock::Clock;
+use crate::store::Store;
+use dfs_host::{clock::Clock, task, threads};
 use dfs_proto::{
     block,
     error::BlockError,
@@ -15,6 +17,7 @@ use dfs_trust::{BlockKeys, Capability, IdentityId};
 use parking_lot::RwLock;
 use std::{
     collections::{HashMap, HashSet},
+    io,
     sync::Arc,
     time::Duration,
 };
@@ -133,5 +136,31 @@ impl Gate {
             tracing::debug!(%block, ?refusal, "capability rejected");
             BlockError::Unauthorized(block)
         })
+    }
+}
+
+const FILE: &str = "secured";
+
+/// Whether this minion has ever registered with an identity.
+pub(crate) fn is_secured(store: &Store) -> bool {
+    store
+        .drives()
+        .iter()
+        .any(|drive| drive.disk.open(FILE).is_ok())
+}
+
+/// Creates the file on each disk that lacks it. The next registration retries after a failure.
+pub(crate) fn record_secured(store: &Store) {
+    let drives = store.drives().into_iter();
+    for drive in drives.filter(|drive| drive.failed().is_none()) {
+        // A stuck disk must not delay the heartbeats.
+        task::spawn(threads::blocking(move || {
+            let created = drive.disk.create(FILE);
+            if let Err(error) = created.and_then(|_| drive.disk.sync_folder(""))
+                && error.kind() != io::ErrorKind::AlreadyExists
+            {
+                tracing::warn!("cannot write {}/{FILE}: {error}", drive.path);
+            }
+        }));
     }
 }

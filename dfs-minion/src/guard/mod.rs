@@ -1,14 +1,10 @@
 //! Access control in front of the minion's service (T2, T4, T6).
 //!
-//! `table` decides by role, `gate` holds the master's keys and revocations, and `serve` applies both
-//! to each request. Callers on the socket, and all callers of an open file system, need no
-//! capability.
+//! `gate` holds the master's keys and revocations, and `serve` checks each request against them and its
+//! caller's role. Callers on the socket, and all callers of an open file system, need no capability.
 
-mod gate;
-pub(crate) mod secured;
+pub(crate) mod gate;
 mod serve;
-mod table;
-mod trim;
 
 pub(crate) use gate::Gate;
 pub(crate) use serve::Guarded;

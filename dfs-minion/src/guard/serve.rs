@@ -1,17 +1,22 @@
-//! Checks each request's role and capability before the service sees it (T4).
+//! Checks each request's role (T2) and capability (T4) before the service sees it. A new call does not
+//! compile without its roles.
+//!
+//! After a truncation or a clone, a piece holds bytes that the reader's file lacks. A read is therefore cut
+//! down to the range that its capability permits.
 
-use super::{gate::Gate, table, trim::trim};
+use super::gate::Gate;
 use dfs_proto::{
     block::Capability,
+    checksum::Crc32c,
     error::BlockError,
     id::BlockId,
-    service::{Append, MinionRequest as Call, MinionResponse as Reply},
+    service::{Append, BlockBytes, DiskRefusal, MinionRequest as Call, MinionResponse as Reply},
     wire::{Address, Caller, Keyring},
 };
 use dfs_trust::{
     IdentityId,
     Right::{self, Inspect, Read, Write},
-    Role,
+    Role::{self, Admin, Client, Master, Minion},
 };
 use std::{ops::Range, sync::Arc};
 use tarpc::{RequestName, ServerError, context::Context, server::Serve};
@@ -35,7 +40,7 @@ impl<S: Serve<Req = Call, Resp = Reply>> Serve for Guarded<S> {
     async fn serve(self, context: Context, mut call: Call) -> Result<Reply, ServerError> {
         let limits = match self.admit(&mut call) {
             Ok(limits) => limits,
-            Err(error) => return Ok(table::rejection(&call, error)),
+            Err(error) => return Ok(rejection(&call, error)),
         };
         let mut reply = self.service.serve(context, call).await?;
         let read = match &mut reply {
@@ -62,7 +67,7 @@ impl<S> Guarded<S> {
             }
         };
         self.gate.admit(&self.caller).map_err(BlockError::Denied)?;
-        if !table::roles(call).contains(&principal.role) {
+        if !roles(call).contains(&principal.role) {
             let why = format!("{principal} may not call {}", call.name());
             return Err(BlockError::Denied(why));
         }
@@ -176,4 +181,98 @@ impl<S> Guarded<S> {
 /// direct this minion there.
 fn retain_tcp(addresses: &mut Vec<String>) {
     addresses.retain(|text| matches!(text.parse(), Ok(Address::Tcp(_))));
+}
+
+/// Returns the roles that may make a call. Most calls need a capability too.
+fn roles(call: &Call) -> &'static [Role] {
+    match call {
+        Call::Append { .. } | Call::Sync { .. } | Call::Read { .. } => &[Client, Minion],
+        Call::GivenUp { .. } | Call::ReadInBackground { .. } => &[Minion],
+        Call::Measure { .. } | Call::Look { .. } | Call::Held { .. } => &[Master, Admin],
+        Call::Standby { .. } | Call::ReadStandby { .. } | Call::Lineage { .. } => &[Master],
+        Call::Summon { .. } | Call::Gaps { .. } | Call::Fence { .. } => &[Master],
+        Call::Master { .. } | Call::ReadRanges { .. } | Call::Cuts { .. } => &[Client],
+        Call::Probe { .. } => &[Admin],
+        Call::ChangeDisk { .. } => &[Minion, Admin],
+        Call::Whoami { .. } => &[Client, Minion, Master, Admin],
+    }
+}
+
+/// Returns the reply that rejects a call.
+pub(super) fn rejection(call: &Call, error: BlockError) -> Reply {
+    match call {
+        Call::Append { .. } => Reply::Append(Err(error)),
+        Call::Sync { .. } => Reply::Sync(Err(error)),
+        Call::Read { .. } => Reply::Read(Err(error)),
+        Call::ReadRanges { .. } => Reply::ReadRanges(Err(error)),
+        Call::ReadInBackground { .. } => Reply::ReadInBackground(Err(error)),
+        Call::GivenUp { .. } => Reply::GivenUp(Err(error)),
+        Call::Gaps { .. } => Reply::Gaps(Err(error)),
+        Call::Fence { .. } => Reply::Fence(Err(error)),
+        Call::Cuts { .. } => Reply::Cuts(Err(error)),
+        Call::Measure { .. } => Reply::Measure(Err(error)),
+        Call::Look { .. } => Reply::Look(Err(error)),
+        Call::Held { .. } => Reply::Held(Err(error)),
+        Call::Standby { .. } => Reply::Standby(Err(error)),
+        Call::ReadStandby { .. } => Reply::ReadStandby(Err(error)),
+        Call::Lineage { .. } => Reply::Lineage(Err(error)),
+        Call::Probe { .. } => Reply::Probe(Err(error.to_string())),
+        Call::ChangeDisk { .. } => Reply::ChangeDisk(Err(DiskRefusal::Declined(error.to_string()))),
+        Call::Summon { .. } => Reply::Summon(Err(error)),
+        Call::Master { .. } => Reply::Master(Err(error)),
+        Call::Whoami { .. } => Reply::Whoami(None),
+    }
+}
+
+/// Removes the bytes outside `limit`. The store has verified each piece, so a new checksum hides no
+/// damage. `read` must have one slice for each piece.
+pub(super) fn trim(read: &mut BlockBytes, limit: Range<u32>) {
+    assert_eq!(
+        read.pieces.len(),
+        read.bytes.0.len(),
+        "one slice for each piece"
+    );
+    for (piece, bytes) in read.pieces.iter_mut().zip(&mut read.bytes.0) {
+        let inside = |offset: u32| offset.saturating_sub(piece.block_offset).min(piece.len);
+        let (from, to) = (inside(limit.start), inside(limit.end));
+        if to - from < piece.len {
+            *bytes = bytes.slice(from as usize..to as usize);
+            piece.block_offset += from;
+            piece.file_offset = piece.file_offset.saturating_add(u64::from(from));
+            piece.len = to - from;
+            piece.crc = Crc32c::of(bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::{block::Piece, id::InodeId, payload::Gathered};
+
+    fn read(mut at: u32, parts: [&'static str; 3]) -> BlockBytes {
+        let piece = |part: &str| {
+            let (block_offset, len) = (at, u32::try_from(part.len()).unwrap());
+            at += len;
+            Piece {
+                block_offset,
+                len,
+                crc: Crc32c::of(part.as_bytes()),
+                inode: InodeId(2),
+                file_offset: u64::from(block_offset),
+                sequence: 0,
+            }
+        };
+        BlockBytes {
+            pieces: parts.map(piece).into(),
+            bytes: Gathered(parts.map(Into::into).into()),
+        }
+    }
+
+    #[test]
+    fn outer_pieces_lose_the_bytes_beyond_the_limit() {
+        let mut whole = read(10, ["abc", "def", "ghi"]);
+        trim(&mut whole, 12..17);
+        assert_eq!(whole, read(12, ["c", "def", "g"]));
+    }
 }

@@ -8,7 +8,7 @@
 
 use crate::{
     append::{Appender, expected},
-    fetch::fetch,
+    pace::fetch,
     store::{Block, Depth, Destination, Store, Work},
 };
 use bytes::{Bytes, BytesMut};

@@ -1,7 +1,8 @@
 //! The block catalog: maps ids to local replicas.
 
-use super::{block::Block, drive::Drive, opened::OpenFiles, read::Buffers};
+use super::{block::Block, drive::Drive, opened::OpenFiles};
 use crate::{format::BlockHeader, metrics::Metrics, pace::Pace};
+use dfs_host::buffers::BufferPool;
 use dfs_host::clock::Clock;
 use dfs_proto::{
     block::ReplicaState,
@@ -20,6 +21,12 @@ use std::{
     },
 };
 use tokio::sync::{oneshot, watch};
+
+/// The size of a pooled buffer: a read of 1 MiB with its piece headers.
+pub(super) const POOLED_BYTES: usize = 1280 << 10;
+
+/// The free read buffers.
+pub(super) type Buffers = BufferPool<POOLED_BYTES, 8>;
 
 /// Maximum block ids remembered as barred from creation. After an id is evicted, only the master
 /// rejects the block, at commit.

@@ -5,14 +5,15 @@
 //! returns as a new drive.
 
 use super::{
-    burst::Burst,
     load::Load,
     sealed_list::SealedList,
-    speed::{self, Speed},
+    speed::{self, Burst, Speed},
     threads::DiskThreads,
 };
-use crate::marker::{self, MarkerError};
-use crate::settings::Reserve;
+use crate::{
+    marker::{self, MarkerError},
+    settings::Reserve,
+};
 use dfs_host::{
     disk::{self, Disk, DiskSpace, PROBE, is_scarce},
     folder::FolderLock,

@@ -10,7 +10,7 @@ use super::{
     choice::Destination,
     drive::{BLOCKS, Drive, is_full},
     holes,
-    lane::Work,
+    load::Work,
     opened::Opened,
     write::Accepted,
 };
@@ -125,7 +125,7 @@ impl Store {
         let replaces = disk.open(&file_name(id)).is_ok();
         let unlisted = if replaces { copy.unlist() } else { Ok(()) };
         let listed = unlisted.and_then(|()| match has_holes {
-            true => holes::begin(disk, id, &holes),
+            true => holes::begin_list(disk, id, &holes),
             false => holes::forget(disk, id),
         });
         let renamed = listed.and_then(|()| disk.rename(&copy.file_name(), &file_name(id)));

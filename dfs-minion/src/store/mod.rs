@@ -2,16 +2,12 @@
 //!
 //! [`Store`] is the facade and maps blocks to drives. Each block holds its own state.
 
-mod accept;
-mod attach;
 mod block;
-mod burst;
 mod catalog;
 mod choice;
 mod drive;
 mod holes;
 mod incoming;
-mod lane;
 mod listed;
 mod load;
 mod look;
@@ -30,7 +26,7 @@ pub(crate) use block::{Block, Pending};
 pub(crate) use catalog::{Drives, Store, on_drive};
 pub(crate) use choice::Destination;
 pub(crate) use drive::{BLOCKS, DRAINING, Drive, is_full};
-pub(crate) use lane::Work;
+pub(crate) use load::Work;
 pub(crate) use look::Depth;
 pub(crate) use read::READ_BYTES_MAX;
 pub(crate) use write::Accepted;

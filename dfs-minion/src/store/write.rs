@@ -7,9 +7,8 @@
 
 use super::{
     block::{Answer, Block, Pending, Phase, Reach, State, SyncWaiter, Write},
-    burst::BURST_BYTES_MAX,
     drive::{BLOCKS, is_full},
-    speed,
+    speed::{self, BURST_BYTES_MAX},
 };
 use crate::format::{BlockHeader, PIECE_HEADER_BYTES, PIECES_MAX, PieceHeader};
 use bytes::Bytes;

@@ -1,20 +1,23 @@
-//! Verifies one replica's file against its in-memory state, and retries if the replica changes
-//! meanwhile.
+//! Verifies a replica by reading its file, in steps. It starts again if the replica changes meanwhile.
 
-use super::pieces::{self, Cursor, STEP_BYTES};
+use super::load::Work;
 use crate::{
     format::Holes,
     store::{
         block::{Block, Phase, State},
         catalog::{Store, on_drive},
-        lane::Work,
         opened::Opened,
-        recover,
+        recover::{self, Walk},
+        speed,
     },
 };
 use dfs_host::disk::{DiskFile, is_scarce};
 use dfs_proto::{
-    block_file::Index, checksum::Crc32c, error::BlockError, id::BlockId, service::Looked,
+    block_file::{Index, position},
+    checksum::Crc32c,
+    error::BlockError,
+    id::BlockId,
+    service::Looked,
 };
 use std::{
     io,
@@ -91,7 +94,7 @@ impl Store {
     }
 
     /// Reads back a copy that is not installed yet. Fails with `Damaged` unless all data is intact.
-    pub(in crate::store) async fn read_back(
+    pub(super) async fn read_back(
         self: &Arc<Self>,
         copy: &Arc<Block>,
         work: Work,
@@ -137,7 +140,7 @@ impl Store {
             let own = Arc::clone(&opened);
             match self
                 .inspect(block, (depth, bytes), move |block| {
-                    pieces::step(block, &own, cursor)
+                    step(block, &own, cursor)
                 })
                 .await?
             {
@@ -210,4 +213,55 @@ impl Expected {
         let now = (self.phase, self.sealing, &self.holes);
         now == (before.phase, before.sealing, &before.holes) && self.length >= before.length
     }
+}
+
+/// The payload bytes of one step. A hard disk takes several seeks' time for them.
+const STEP_BYTES: u32 = if cfg!(test) { 8 << 10 } else { 4 << 20 };
+
+/// The progress of a verification.
+#[derive(Clone, Copy, Debug)]
+struct Cursor {
+    /// The number of the next piece.
+    next: usize,
+    /// The checksum of the unpunched payload so far.
+    sum: Crc32c,
+}
+
+/// Reads the next unpunched pieces from the disk. Returns `None` if one is corrupt. Blocking.
+fn step(
+    block: &Block,
+    Opened { file, index, .. }: &Opened,
+    from: Cursor,
+) -> io::Result<Option<Cursor>> {
+    if from.next == 0 {
+        file.forget_cached(0, index.position_end());
+    }
+    let start_of = |number: usize| {
+        index
+            .starts()
+            .get(number)
+            .copied()
+            .unwrap_or(index.length())
+    };
+    let limit = start_of(from.next).saturating_add(STEP_BYTES);
+    let next = index.starts().partition_point(|start| *start < limit);
+    let (mut walk, mut sum) = (
+        Walk::new(&**file, block.id, position(start_of(next), next)),
+        from.sum,
+    );
+    let units = speed::units(start_of(next) - start_of(from.next));
+    block.drive.speed.timed(units, || {
+        for number in from.next..next {
+            let (start, end) = (start_of(number), start_of(number + 1));
+            if block.is_punched(start, end) {
+                continue;
+            }
+            let Some(piece) = walk.piece(number, (start, end))? else {
+                tracing::debug!(block = block.id.0, offset = start, "a piece is corrupt");
+                return Ok(None);
+            };
+            sum = sum.then(piece.crc, u64::from(end - start));
+        }
+        Ok(Some(Cursor { next, sum }))
+    })
 }

@@ -1,12 +1,13 @@
-//! Reads ranges of a block as whole pieces and verifies their checksums.
+//! Reads ranges of a block as whole pieces and verifies their checksums, or lends its file to a client on
+//! this machine.
 //!
 //! The pieces that cover a request are contiguous in the file. One read fetches them with their
 //! headers, and the reply shares that buffer. A piece that fails its checksum is never returned.
 
+use super::load::Work;
 use crate::store::{
     block::{Block, Phase},
-    catalog::Store,
-    lane::Work,
+    catalog::{Buffers, POOLED_BYTES, Store, on_drive},
     load::REQUEST_TERM,
     opened::Opened,
     recover, speed,
@@ -15,15 +16,21 @@ use bytes::Bytes;
 use dfs_host::{
     buffers::BufferPool,
     disk::{DiskFile, is_broken, is_scarce},
+    loan::Loan,
 };
 use dfs_proto::{
-    block_file::Span, error::BlockError, extent::PIECE_BYTES_MAX, id::BlockId, payload::Gathered,
+    block_file::Span,
+    error::BlockError,
+    extent::PIECE_BYTES_MAX,
+    id::{BlockId, FilesystemId},
+    payload::Gathered,
     service::BlockBytes,
 };
 use futures::future::OptionFuture;
 use std::{
     io,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -39,14 +46,8 @@ pub(crate) enum ReadFailure {
     Scarce(String),
 }
 
-/// The size of a pooled buffer: a read of 1 MiB with its piece headers.
-const POOLED_BYTES: usize = 1280 << 10;
-
 /// Smaller buffers are cheap to allocate and are not pooled.
 const POOLED_BYTES_MIN: usize = 64 << 10;
-
-/// The free read buffers.
-pub(in crate::store) type Buffers = BufferPool<POOLED_BYTES, 8>;
 
 /// A permit from the memory budget, if the read is subject to one. The reply's bytes hold it.
 type MemoryPermit = Option<OwnedSemaphorePermit>;
@@ -210,7 +211,7 @@ impl Store {
     }
 
     /// Opens the file of a sealed block and reads its index. Blocking.
-    pub(in crate::store) fn open_sealed(&self, block: &Block) -> Result<Arc<Opened>, ReadFailure> {
+    pub(super) fn open_sealed(&self, block: &Block) -> Result<Arc<Opened>, ReadFailure> {
         let tried = (|| {
             let file = block.drive.disk.open(&block.file_name())?;
             let trailer = recover::read_trailer(&*file, block.id)?;
@@ -280,7 +281,7 @@ impl Store {
     }
 
     /// Records a failed read or open. A disk fault takes the drive out of service.
-    pub(in crate::store) fn note_failed_read(&self, block: &Block, error: &io::Error) {
+    pub(super) fn note_failed_read(&self, block: &Block, error: &io::Error) {
         if is_broken(error) {
             block.drive.fail(&format!("a read failed: {error}"));
         } else {
@@ -312,5 +313,51 @@ impl Block {
             });
         }
         Ok(state.length)
+    }
+}
+
+/// A client reads a borrowed file unseen for this long, and then asks again.
+const LOAN_TERM: Duration = Duration::from_secs(5);
+
+impl Store {
+    /// Returns the block's file with its current pieces, unless the replica is absent or damaged.
+    pub(crate) async fn lend(
+        self: &Arc<Self>,
+        filesystem: FilesystemId,
+        id: BlockId,
+    ) -> Option<Loan> {
+        let block = self.block(id).filter(|block| !block.is_damaged())?;
+        block.in_service().ok()?;
+        if self.filesystem.get() != Some(&filesystem) {
+            return None;
+        }
+        let (store, drive) = (Arc::clone(self), Arc::clone(&block.drive));
+        let open = move || store.open_loan(&block);
+        on_drive(&drive, id, open).await.ok()?
+    }
+
+    fn open_loan(&self, block: &Block) -> Option<Loan> {
+        self.confirm_blocking(block)
+            .ok()
+            .filter(|()| !block.is_damaged())?;
+        self.note_read(block.id);
+        block.drive.load.note_use(LOAN_TERM);
+        let of_tail = block
+            .state
+            .lock()
+            .tail
+            .as_ref()
+            .map(|tail| tail.index.clone());
+        let index = of_tail.or_else(|| {
+            let opened = self.opened.get(block);
+            Some(
+                opened
+                    .or_else(|| self.open_sealed(block).ok())?
+                    .index
+                    .clone(),
+            )
+        })?;
+        let file = block.drive.disk.open_to_lend(&block.file_name()).ok()?;
+        Loan::new(block.id, file, index)
     }
 }
