@@ -2,7 +2,7 @@
 //!
 //! Helm does not own those Secrets, so they outlast the release.
 
-use super::tokens::{Tokens, field};
+use super::admission::{Tokens, field};
 use crate::{
     child::{self, dfs},
     cluster,

@@ -1,9 +1,6 @@
 //! Runs a node's master and minion, admits further nodes, and stops when the cluster can spare them.
 
-use super::{
-    admission::{self, Place},
-    tokens::{Tokens, asker},
-};
+use super::admission::{self, Place, Tokens, asker};
 use crate::{
     child::{Child, dfs},
     cluster,

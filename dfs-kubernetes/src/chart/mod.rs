@@ -3,7 +3,6 @@
 mod admission;
 mod enrol;
 mod machine;
-mod tokens;
 
 pub(crate) use enrol::Enrolment;
 pub(crate) use machine::Machine;

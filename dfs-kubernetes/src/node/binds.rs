@@ -1,10 +1,12 @@
-//! Binds directories of the node's mount into pods. The mount table is the only state (K3).
+//! Binds directories of the node's mount into pods, and keeps the kubelet's `subPath` binds usable (K11). The
+//! mount table is the only state (K3).
 //!
 //! Only the calls that wait for dfs leave the runtime's one thread, so changes of mounts never overlap.
 
 use super::mounts::{Mounts, Side};
 use crate::error::{Error, refuse};
 use dfs_host::procfs::mounts::{self, Mount};
+use dfs_proto::mount::PIN_XATTR;
 use nix::{
     errno::Errno,
     fcntl::{OFlag, open, openat},
@@ -17,7 +19,8 @@ use nix::{
     unistd::mkdir,
 };
 use std::{
-    fs, io,
+    fs,
+    io::{self, ErrorKind},
     os::fd::{AsRawFd, OwnedFd},
     path::{Component, Path},
     time::Duration,
@@ -257,6 +260,45 @@ fn flags_at(point: &Path) -> Result<MsFlags, Error> {
         .split(',')
         .flat_map(|option| crate::cluster::mount_flags(&[option.to_owned()]))
         .collect())
+}
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Pins the file of a new bind. Returns whether the bind needs no further pin.
+fn visit(point: &Path, is_new: bool) -> bool {
+    match fs::symlink_metadata(point) {
+        Ok(found) if is_new && found.is_file() => {
+            rustix::fs::lgetxattr(point, PIN_XATTR, &mut [0_u8; 1]).is_ok()
+        }
+        Ok(_) => true,
+        Err(why) if why.kind() == ErrorKind::StaleNetworkFileHandle => {
+            // The kubelet can neither replace nor remove a bind that it cannot stat.
+            let _ = umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+            false
+        }
+        Err(_) => !is_new,
+    }
+}
+
+/// Never returns.
+pub(super) async fn tend_subpaths(mounts: &Mounts) {
+    let mut visited = Vec::new();
+    loop {
+        let (mut binds, _) = mounts.binds().unwrap_or_default();
+        // The point is POD/volume-subpaths/VOLUME/CONTAINER/NUMBER.
+        binds.retain(|one| {
+            one.point
+                .ancestors()
+                .nth(3)
+                .is_some_and(|at| at.ends_with("volume-subpaths"))
+        });
+        let visiting = spawn_blocking(move || {
+            binds.retain(|one| visit(&one.point, !visited.contains(one)));
+            binds
+        });
+        visited = visiting.await.unwrap_or_default();
+        sleep(INTERVAL).await;
+    }
 }
 
 #[cfg(test)]
