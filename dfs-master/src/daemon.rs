@@ -8,7 +8,6 @@ mod group_tests;
 mod lead;
 mod listen;
 mod measure;
-mod monitor;
 mod open;
 mod watch;
 
@@ -34,7 +33,7 @@ use dfs_proto::{
     id::FilesystemId,
     wire::{Address, Listener, Remembered},
 };
-use monitor::Http;
+use measure::Http;
 use std::{io::ErrorKind, path::Path, sync::Arc};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -179,7 +178,7 @@ async fn serve(
     let accepting = services.listen(listeners, postponed);
     lock.iter().for_each(FolderLock::hold_space);
     if lock.is_some() {
-        let sampler = monitor::sample(Arc::clone(&services));
+        let sampler = measure::sample(Arc::clone(&services));
         accepting.spawn(shutdown.clone().run_until_cancelled_owned(sampler));
     }
     if let Some(http) = http {

@@ -1,13 +1,13 @@
 //! Dispatches the calls of the trust and join services.
 
 use super::{
-    external, join, rejoin,
+    external, join,
     revoke::{self, Terms},
     rights,
 };
 use crate::{
     leader::Leader,
-    machines::links,
+    machines::reach,
     trust::{Access, init, renewal},
 };
 use dfs_host::task;
@@ -104,7 +104,7 @@ impl Trust for TrustService {
     }
 
     async fn links(self, _: Context) -> Result<Links, FsError> {
-        Ok(links::of(
+        Ok(reach::links_of(
             &self.leader,
             self.access.principal().map(|caller| caller.id),
         )
@@ -289,6 +289,6 @@ impl Join for JoinService {
         machine: String,
         held: Vec<IdentityId>,
     ) -> Result<Vec<Role>, FsError> {
-        rejoin::missing_roles(&self.leader, &secret, &machine, &held)
+        join::missing_roles(&self.leader, &secret, &machine, &held)
     }
 }

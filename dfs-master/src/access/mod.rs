@@ -8,7 +8,6 @@ mod counted;
 mod external;
 mod guard;
 mod join;
-mod rejoin;
 mod revoke;
 mod rights;
 

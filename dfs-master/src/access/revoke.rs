@@ -3,12 +3,7 @@
 //!
 //! A revoked master has held the authority, which is therefore replaced.
 
-use crate::{
-    leader::Leader,
-    members,
-    repair::{last_copies, retire},
-    trust::{group, renewal},
-};
+use crate::{leader::Leader, members, repair::retire, trust::renewal};
 use dfs_meta::identity::TrustChange;
 use dfs_proto::{
     error::FsError,
@@ -88,11 +83,11 @@ pub(super) async fn cut_off(
         .collect();
     leaving.retain(|minion| leader.minions.roster.lock().get(*minion).is_some());
     if !terms.lose_blocks && !leaving.is_empty() {
-        last_copies::refuse_loss(&leader.repair, &leaving).await?;
+        retire::refuse_loss(&leader.repair, &leaving).await?;
     }
     let no_admission = members::expel(leader, identities).await?;
     if terms.is_suspected && leader.host.group.is_shared() {
-        group::distrust(&leader.trust, actor.clone()).await?;
+        renewal::distrust(&leader.trust, actor.clone()).await?;
     }
     leader
         .trust

@@ -1,6 +1,6 @@
 //! Tests the rates, expiry and bounds of the record.
 
-use super::{latest::SENDERS_MAX, record::Activity};
+use super::{Activity, SENDERS_MAX};
 use dfs_proto::{
     activity::{ActivityReport, DIRECTORIES_MAX, Rates, Reporter, Work},
     id::{InodeId, MinionId, SessionId},

@@ -5,7 +5,7 @@ use super::{error::DaemonError, listen::Services};
 use crate::{
     config::Settings,
     folder::{self, Home, Outdated},
-    leader::{Leader, ticks},
+    leader::{self, Leader},
     leader_base::{Leadership, Proposer, unexpected},
     members::{self, Member},
     paged,
@@ -186,7 +186,7 @@ async fn serve(
         }
     };
     let (ended, own, inquires) = (&term.ended, Arc::clone(&leader), services.inquires);
-    task::spawn(ticks::run(Arc::clone(&leader), ended.clone()));
+    task::spawn(leader::run(Arc::clone(&leader), ended.clone()));
     task::spawn(ended.clone().run_until_cancelled_owned(async move {
         let renewing = async {
             if let Err(error) = renewal::complete_forced(&own.trust).await {

@@ -1,8 +1,13 @@
-//! Lists the master's metrics. The cluster's figures have the same source as `dfs status`.
+//! Serves the master's metrics, from its first TCP port on. The cluster's figures have the same source as
+//! `dfs status`.
 
-use crate::{leader::Leader, members::Member, space::quotas::fullest};
+use super::listen::Services;
+use crate::{
+    leader::Leader, leader_base::Host, members::Member, metrics::Metrics, page::Page,
+    service::overview, space::quotas::fullest,
+};
 use dfs_host::{
-    monitor::Scrape,
+    monitor::{Endpoint, EndpointError, Reply, Scrape, Site, note_url},
     report::{Health, health},
 };
 use dfs_meta::reader::QuotaRow;
@@ -10,14 +15,19 @@ use dfs_proto::{
     error::FsError,
     minion::Liveness,
     service::{Alarm, ColdStatus, Condition, MasterStatus, MinionStatus, ShapeStatus, Status},
+    wire::{Address, Listener},
 };
-use std::{collections::BTreeMap, sync::atomic::Ordering};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+};
 
 /// Only this many quotas get series, the fullest first.
 const QUOTAS_MAX: usize = 1000;
 
 /// Adds the metrics that every master has.
-pub(super) fn member(member: &Member, scrape: &mut Scrape<'_>) {
+fn of_member(member: &Member, scrape: &mut Scrape<'_>) {
     let (metrics, status) = (&member.host.metrics, member.status());
     let leads = u32::from(member.trust.borrow().is_some());
     scrape.gauge("dfs_master_leader", "1 if this master leads.", leads);
@@ -68,7 +78,7 @@ pub(super) fn member(member: &Member, scrape: &mut Scrape<'_>) {
 }
 
 /// Adds the leader's metrics. The cost grows with the minions and quotas, but not with files or sessions.
-pub(super) fn leader(leader: &Leader, condition: Option<Condition>, scrape: &mut Scrape<'_>) {
+fn of_leader(leader: &Leader, condition: Option<Condition>, scrape: &mut Scrape<'_>) {
     requests(leader, scrape);
     sessions(leader, scrape);
     snapshots(leader, scrape);
@@ -375,4 +385,84 @@ fn minions(status: &Status, scrape: &mut Scrape<'_>) {
                 .count() as f64
         },
     );
+}
+
+/// The default port, for a master that listens on TCP.
+const PORT: u16 = 7480;
+
+struct Monitor {
+    services: Arc<Services>,
+    page: Page,
+}
+
+impl Site for Monitor {
+    fn measure(&self, scrape: &mut Scrape<'_>) {
+        let (member, leader) = (&self.services.member, self.services.leader());
+        let condition = overview::condition(member, leader.as_ref());
+        of_member(member, scrape);
+        verdict(member, condition.as_ref(), scrape);
+        if let Some(leader) = leader {
+            of_leader(&leader, condition.and_then(Result::ok), scrape);
+        }
+    }
+
+    fn page(&self, path: &str) -> Option<Reply> {
+        self.page
+            .serve(&self.services.member, self.services.leader(), path)
+    }
+}
+
+/// The HTTP side of a master that is about to serve.
+pub(super) struct Http {
+    metrics: Arc<Metrics>,
+    endpoint: Option<Endpoint>,
+    /// The data folder that records the URL; `None` on simulated stores.
+    folder: Option<PathBuf>,
+}
+
+impl Http {
+    /// Binds the address and publishes the URL. Returns `None` if the settings turn HTTP off.
+    pub(super) async fn open(
+        host: &Host,
+        listeners: &[Listener],
+        folder: Option<PathBuf>,
+    ) -> Result<Option<Http>, EndpointError> {
+        let is_tcp = |listener: &Listener| matches!(listener.address(), Address::Tcp(_));
+        let default_port = listeners.iter().any(is_tcp).then_some(PORT);
+        let http = Http {
+            metrics: Arc::clone(&host.metrics),
+            endpoint: Endpoint::open(host.settings.metrics.as_ref(), default_port).await?,
+            folder,
+        };
+        http.publish();
+        Ok((http.endpoint.is_some() || host.settings.metrics.is_none()).then_some(http))
+    }
+
+    /// Serves until the future is dropped. A master without an endpoint first awaits a TCP port.
+    pub(super) async fn serve(mut self, services: Arc<Services>) {
+        if self.endpoint.is_none() {
+            services.port_opened.notified().await;
+            self.endpoint = Endpoint::open(None, Some(PORT)).await.unwrap_or_default();
+            self.publish();
+        }
+        if let Some(endpoint) = self.endpoint {
+            let page = Page::default();
+            endpoint.serve(Arc::new(Monitor { services, page })).await;
+        }
+    }
+
+    fn publish(&self) {
+        let url = self.endpoint.as_ref().map(Endpoint::url);
+        if let Some(folder) = &self.folder {
+            note_url(folder, url.as_deref());
+        }
+        if let Some(url) = url {
+            self.metrics.page.get_or_init(|| url);
+        }
+    }
+}
+
+/// Fills the charts, which `dfs console` shows also without an endpoint.
+pub(super) async fn sample(services: Arc<Services>) {
+    crate::page::sample(&services.member, || services.leader()).await;
 }

@@ -1,14 +1,41 @@
-//! The part of a leader that all features share: the log, the tables and the ids of one epoch.
+//! The parts of a leader that all features share: the master's process, the log, the tables and the ids of
+//! one epoch.
+//!
+//! A leader logs a new kind of command only when all masters can apply it (M10).
+//!
+//! The tables have the level of the previous release from the start of a leadership, so only the newest level has a gate.
 
-use super::{host::Host, ids::Ids, positions::LogPositions, proposer::Proposer};
-use crate::{paged, raft::Term};
-use dfs_host::threads;
-use dfs_meta::{
-    command::{Act, Outcome},
-    reader::{Reader, Recovered},
+use super::{
+    ids::{Ids, LogPositions},
+    proposer::Proposer,
 };
-use dfs_proto::{error::FsError, timing::Timing};
-use std::{ops::Range, sync::Arc, time::Duration};
+use crate::{
+    config::Settings,
+    metrics::Metrics,
+    paged,
+    raft::{Group, Term},
+};
+use dfs_host::{clock::Clock, disk::Disk, threads};
+use dfs_meta::{
+    command::{Act, MachinesChange, Outcome},
+    reader::{Reader, Recovered},
+    tables::{
+        level::{self, Level},
+        rows::{MachinesRow, UpkeepRow},
+        txn::Rows,
+    },
+};
+use dfs_proto::{
+    error::FsError, id::FilesystemId, minion::Registration, service::MemberState, timing::Timing,
+    wire::Address,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
 
 /// One epoch of a master. The state of each feature dereferences to it.
 pub struct Leadership {
@@ -169,4 +196,105 @@ pub fn unexpected(outcome: &Outcome) -> FsError {
     FsError::Damaged(format!(
         "the tables returned {outcome:?}, which does not match the command"
     ))
+}
+
+/// The master on which a leader runs.
+#[derive(Clone)]
+pub struct Host {
+    /// The file system.
+    pub filesystem: FilesystemId,
+    /// The host name of the master's machine.
+    pub name: String,
+    /// The build version, for display.
+    pub build: String,
+    /// Clocks.
+    pub clock: Arc<dyn Clock>,
+    /// The master's disk.
+    pub disk: Arc<dyn Disk>,
+    /// The log.
+    pub group: Arc<Group>,
+    /// Counters.
+    pub metrics: Arc<Metrics>,
+    /// The settings.
+    pub settings: Settings,
+    /// The result of [`Settings::common`].
+    pub common: BTreeMap<String, String>,
+    /// The time of the process's start.
+    pub started: Duration,
+}
+
+impl Host {
+    /// Whether a member that answers has other settings, by which its leader would act differently.
+    pub fn has_unequal_settings(&self) -> bool {
+        let members = self.group.membership().members;
+        let differs =
+            |peer: &MemberState| members.contains_key(&peer.member) && peer.settings != self.common;
+        self.group.peers.answering(differs).contains(&true)
+    }
+
+    /// Whether a minion is on another machine, by both its host name and its address.
+    pub fn is_remote(&self, minion: &Registration) -> bool {
+        let Some(Ok(Address::Tcp(at))) = minion.addresses.first().map(|at| at.parse()) else {
+            return false;
+        };
+        let is_loopback = at.starts_with("localhost:")
+            || at.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
+        minion.host != self.name && !is_loopback
+    }
+}
+
+impl Leadership {
+    /// Logs the level of this build once each member has shown it. Returns whether its rules apply.
+    pub(crate) async fn raise_level(&self) -> Result<bool, FsError> {
+        if level::has(&self.reader.view_tables(), Level::LATEST)? {
+            return Ok(true);
+        }
+        let (group, peers) = (&self.host.group, self.host.group.peers.all());
+        let has_shown = |id: &u32| {
+            let level = peers.get(id).map(|peer| Level(peer.state.format_level));
+            *id == group.peers.member || level >= Some(Level::LATEST)
+        };
+        match group.membership().members.keys().all(has_shown) {
+            true => self.act(Act::Level(Level::LATEST)).await.map(|_| true),
+            false => Ok(false),
+        }
+    }
+
+    /// Like [`Leadership::raise_level`], but fails while any master is_previous.
+    pub(crate) async fn require_latest_level(&self) -> Result<(), FsError> {
+        let why = "a master is silent or runs the previous release; upgrade all masters first";
+        let is_raised = self.raise_level().await?.then_some(());
+        is_raised.ok_or_else(|| FsError::Invalid(why.to_owned()))
+    }
+}
+
+impl Leadership {
+    /// The row. A damaged one reads as empty, so that it prevents no repair.
+    pub(crate) fn machines(&self) -> MachinesRow {
+        self.reader
+            .view_tables()
+            .row(())
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+    }
+
+    /// The names of the machines that are away.
+    pub(crate) fn away(&self) -> BTreeSet<String> {
+        let (all, now) = (self.machines().away.into_iter(), self.host.clock.wall());
+        all.filter(|(_, absence)| absence.until > now)
+            .map(|(name, _)| name)
+            .collect()
+    }
+
+    /// The row, with the same tolerance.
+    pub(crate) fn upkeep(&self) -> UpkeepRow {
+        let row = self.reader.view_tables().row(());
+        row.ok().flatten().unwrap_or_default()
+    }
+
+    /// Logs a change.
+    pub(crate) async fn change_machines(&self, change: MachinesChange) -> Result<(), FsError> {
+        self.act(Act::Machines(change)).await.map(drop)
+    }
 }

@@ -1,13 +1,28 @@
-//! Begins the announced absence of a machine, and ends it at its return or after its time.
+//! Decides whether a machine can stop, and begins and ends its announced absence. Machines that are away
+//! count as stopped.
 
-use super::{find, hindrances};
+use super::{
+    find,
+    reach::keyring,
+    trials::{HANGS_AFTER, try_minions, usable},
+};
 use crate::leader::Leader;
-use dfs_meta::{command::MachinesChange, tables::rows::Absence};
+use dfs_host::report::{count, shell_word};
+use dfs_meta::{
+    command::MachinesChange,
+    tables::rows::{Absence, ReplicaHealth},
+};
 use dfs_proto::{
     error::FsError,
-    service::{Leave, MachineStatus, Presence},
+    id::{BlockId, MinionId},
+    service::{Hindrances, Leave, MachineStatus, Presence},
+    wire::{probe, within},
 };
-use std::time::Duration;
+use futures::future::join_all;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The longest absence. Data has one copy less meanwhile.
 const ABSENCE_MAX: Duration = Duration::from_secs(7 * 86_400);
@@ -108,5 +123,177 @@ pub(crate) async fn review(leader: &Leader) -> Result<(), FsError> {
             .change_machines(MachinesChange::Away(name, changed))
             .await?;
     }
+    Ok(())
+}
+
+/// Among this many minions, all links are tried. Among more, only those to a minion with a failed probe.
+const MESH_MAX: usize = 4;
+
+/// With `is_forced`, the lasting reasons are waived: it suffices that all other daemons are ready.
+pub(crate) async fn hindrances(
+    leader: &Leader,
+    name: &str,
+    is_forced: bool,
+) -> Result<Hindrances, FsError> {
+    let (machine, away, mut found) = (find(leader, name)?, leader.away(), Hindrances::default());
+    if machine.masters.values().any(|role| role.votes()) {
+        leader.member.try_disks(Duration::ZERO).await;
+        let group = leader.member.status();
+        let others = group
+            .masters
+            .iter()
+            .filter(|one| one.role.votes() && one.machine != name);
+        let others = others.map(|one| {
+            (
+                one.machine.clone(),
+                one.keeps_up() && !away.contains(&one.machine),
+            )
+        });
+        require(
+            &mut found,
+            ("the file system needs", "master"),
+            (group.voters().1 / 2 + 1, is_forced),
+            others.collect(),
+        );
+    }
+    if machine.minions.is_empty() {
+        return Ok(found);
+    }
+    let (mut serving, mut others, mut leaving) = (BTreeSet::new(), Vec::new(), None);
+    let silent = try_minions(leader, Some(name), true).await;
+    let mut staying = usable(leader, Some(name));
+    staying.retain(|minion, _| !silent.contains(minion));
+    let unlinked = unlinked(leader, &staying).await;
+    for (minion, member) in leader.minions.roster.lock().iter() {
+        let host = &member.registration.host;
+        let serves = member.serves() && !away.contains(host) && staying.contains_key(&minion);
+        if host != name && away.contains(host) && member.runs() {
+            leaving = Some(host.clone());
+        }
+        serving.extend(serves.then_some(minion));
+        let takes_writes = serves && member.free() > 0 && !unlinked.contains(&minion);
+        others.extend((!member.drains && host != name).then(|| (host.clone(), takes_writes)));
+    }
+    require(
+        &mut found,
+        ("writes need", "minion"),
+        (leader.minions.copies(None).least as usize, is_forced),
+        others,
+    );
+    count_copies(leader, (&machine, is_forced), &serving, &mut found).await?;
+    // A new block could be placed on both machines before they stop.
+    if let Some(other) = leaving.filter(|_| found == Hindrances::default()) {
+        let why = format!("{other} has permission to stop, and still runs");
+        found.service.push(why);
+    }
+    Ok(found)
+}
+
+/// The staying minions that another of them cannot reach.
+async fn unlinked(leader: &Leader, staying: &BTreeMap<MinionId, Vec<String>>) -> Vec<MinionId> {
+    let mut unlinked = Vec::new();
+    // While a cluster is being secured, no one keyring reaches all minions.
+    if leader.trust.is_secured() && !leader.trust.is_closed() {
+        return unlinked;
+    }
+    // The last round names only one failing peer, which may be the one that stops.
+    let mut suspects = staying.clone();
+    suspects.retain(|minion, _| {
+        staying.len() <= MESH_MAX || leader.reach.lock().from_peer.contains_key(minion)
+    });
+    let (keyring, suspects) = (&keyring(leader), &suspects);
+    let trials = Vec::from_iter(staying.iter().map(|(&minion, addresses)| async move {
+        let link = probe(keyring, Some(leader.host.filesystem), minion, addresses).await;
+        let link = link.ok()?;
+        let ask = |to, at| link.probe(within(2 * HANGS_AFTER), to, at);
+        let dials = Vec::from_iter(suspects.iter().map(|(to, at)| ask(*to, at.clone())));
+        let replies = join_all(dials).await;
+        Some((minion, replies))
+    }));
+    for (minion, replies) in join_all(trials).await.into_iter().flatten() {
+        for (to, reply) in suspects.keys().zip(replies) {
+            unlinked.extend((*to != minion && matches!(reply, Ok(Err(_)))).then_some(*to));
+        }
+    }
+    unlinked
+}
+
+/// Adds a reason unless enough of the other daemons, given with their machines, are ready.
+fn require(
+    found: &mut Hindrances,
+    (subject, daemon): (&str, &str),
+    (needed, is_forced): (usize, bool),
+    others: Vec<(String, bool)>,
+) {
+    let missing: Vec<&str> = others
+        .iter()
+        .filter(|(_, is_ready)| !is_ready)
+        .map(|(name, _)| name.as_str())
+        .collect();
+    let left = others.len() - missing.len();
+    if left < needed && !(is_forced && missing.is_empty()) {
+        let names = match missing.is_empty() {
+            true => String::new(),
+            false => format!(" (down, away or not ready: {})", missing.join(", ")),
+        };
+        found.service.push(format!(
+            "{subject} {}, and {left} would be left{names}",
+            count(needed as u64, daemon)
+        ));
+        found.is_lasting |= others.len() < needed && !is_forced;
+    }
+}
+
+/// A block may lose one of its wanted copies, or all but those that a write needs, but never its last.
+async fn count_copies(
+    leader: &Leader,
+    (machine, is_forced): (&MachineStatus, bool),
+    serving: &BTreeSet<MinionId>,
+    found: &mut Hindrances,
+) -> Result<(), FsError> {
+    let usual = leader.minions.copies(None);
+    let staying = leader.minions.roster.lock().staying();
+    let drains = machine
+        .minions
+        .iter()
+        .all(|minion| leader.minions.roster.lock().drains(*minion));
+    let (mut after, mut short, mut single) = (BlockId(0), 0, 0);
+    loop {
+        let page = leader.repair.forms_after(after).await?;
+        let Some(last) = page.last() else { break };
+        after = last.block;
+        for form in &page {
+            let is_held = form.files().any(|(_, minion, health)| {
+                health != ReplicaHealth::Lost && machine.minions.contains(&minion)
+            });
+            let is_good = |file, minion| {
+                serving.contains(&minion) && !leader.repair.replicas.is_damaged(file, minion)
+            };
+            let wanted = form.row.wants.copies(usual.wanted as usize, staying);
+            let needed = wanted.saturating_sub(1).min(usual.least as usize).max(1);
+            if !(is_forced && wanted == 1)
+                && form.copies(is_good) < needed
+                && is_held
+                && leader.repair.is_used(form.block).await?
+            {
+                short += 1;
+                single += u64::from(wanted == 1 && !drains);
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    found.is_lasting |= single > 0;
+    found.copies = match (short, single) {
+        (0, _) => None,
+        (_, 0) => Some(format!(
+            "{} would have too few copies",
+            count(short, "block")
+        )),
+        _ => Some(format!(
+            "it has the only copy of {}, which `dfs minion drain {} --wait` moves away",
+            count(single, "block"),
+            shell_word(&machine.name)
+        )),
+    };
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The alarms about overdue exports and backups, and the notes, which leave the verdict alone.
 
-use crate::{leader::Leader, repair::last_copies::NAMES_MAX};
+use crate::{leader::Leader, repair::retire::NAMES_MAX};
 use dfs_host::report::Problem;
 use dfs_meta::{
     snapshots::space::path_of,

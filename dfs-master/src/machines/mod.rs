@@ -3,8 +3,6 @@
 pub(crate) mod absence;
 pub(crate) mod duties;
 pub(crate) mod events;
-mod hindrances;
-pub(crate) mod links;
 mod list;
 pub(crate) mod mounts;
 pub(crate) mod notify;
@@ -12,5 +10,5 @@ pub(crate) mod reach;
 pub(crate) mod recovered;
 pub(crate) mod trials;
 
-pub(crate) use hindrances::hindrances;
+pub(crate) use absence::hindrances;
 pub(crate) use list::{find, fleet, list};

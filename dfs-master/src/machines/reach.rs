@@ -1,17 +1,25 @@
-//! Probes the minions for the verdict, and follows one whose machine has a new IP address.
+//! Probes the links to minions and to joining machines, and follows a minion whose machine has a new IP
+//! address.
+//!
+//! Each minion raises the required copies of a small cluster, so an unreachable one would stop all
+//! writes. A new minion therefore gets its number only once the leader has reached it.
 
 use crate::leader::Leader;
 use dfs_host::report::probe_all;
 use dfs_meta::command::MachinesChange;
 use dfs_proto::{
+    error::FsError,
     id::MinionId,
-    minion::Liveness,
-    service::{Reach, Status},
-    wire::{Keyring, probe},
+    minion::{Liveness, Registration},
+    service::{Links, Reach, Status},
+    wire::{Address, DialError, Keyring, probe, within},
 };
 use dfs_trust::{IdentityId, Principal, Role};
-use futures::future::join_all;
-use std::{net::SocketAddr, time::Duration};
+use futures::{StreamExt, future::join_all, stream};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 /// The interval between two rounds while no minion changes, and while a link fails.
 const INTERVAL: Duration = Duration::from_secs(15);
@@ -118,4 +126,138 @@ async fn follow(leader: &Leader, keyring: &Keyring, minion: MinionId) -> Option<
         }
     }
     None
+}
+
+/// The addresses of a new minion that are tried.
+const ADDRESSES_MAX: usize = 16;
+/// Minions that are probed concurrently.
+const AT_ONCE: usize = 128;
+/// Minions that dial the caller's.
+const PEERS_MAX: usize = 8;
+/// The deadline of such a dial, which takes up to 3 s.
+const PEER_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Defers the first registration of a minion that calls `from` another machine, until it is reached.
+pub(crate) async fn admit_joining(
+    leader: &Leader,
+    identity: IdentityId,
+    new: &Registration,
+    from: Option<IpAddr>,
+) -> Result<(), FsError> {
+    let Some(from) = from.filter(|ip| !ip.is_loopback() && new.minion.is_none()) else {
+        return Ok(());
+    };
+    let stated = new.addresses.iter().take(ADDRESSES_MAX);
+    let ports = stated.filter(|at| matches!(at.parse(), Ok(Address::Tcp(_))));
+    let mut addresses: Vec<String> = ports.cloned().collect();
+    let Some(first) = addresses.first() else {
+        return Ok(());
+    };
+    // The leader would follow the minion there.
+    let origin = first
+        .parse()
+        .map(|at: SocketAddr| SocketAddr::new(from, at.port()).to_string());
+    addresses.extend(origin.ok().filter(|at| !new.addresses.contains(at)));
+    leader.newcomers.lock().insert(identity, addresses.clone());
+    if let Some(why) = newcomer_fault(leader, &addresses).await {
+        return Err(FsError::Unavailable(format!(
+            "a new minion counts only once the leader has reached it, so check the firewall and \
+             `advertise`: {why}"
+        )));
+    }
+    leader.newcomers.lock().remove(&identity);
+    Ok(())
+}
+
+/// Why no minion without a number answers at any of these addresses.
+async fn newcomer_fault(leader: &Leader, addresses: &[String]) -> Option<String> {
+    let keyring = &keyring(leader);
+    let dials = addresses
+        .chunks(1)
+        .map(|at| probe(keyring, None, MinionId(0), at));
+    let mut dials = stream::FuturesUnordered::from_iter(dials);
+    let mut causes = Vec::new();
+    while let Some(dialed) = dials.next().await {
+        causes.push(match dialed.err()? {
+            DialError::WrongMinion { address, found, .. } => {
+                format!("{address} is the address of minion {}", found?)
+            }
+            // The minion has replied, and this leader has no authority.
+            DialError::NoIdentity { .. } => return None,
+            error => error.to_string(),
+        });
+    }
+    causes.sort();
+    Some(causes.join("; "))
+}
+
+/// The links of a caller. A daemon that the leader misses too is no fault of the caller, and is omitted.
+pub(crate) async fn links_of(leader: &Leader, caller: Option<IdentityId>) -> Links {
+    let (mut links, mut masters) = (Links::default(), leader.member.status().masters);
+    masters.retain(|one| one.role.votes() && one.silent_ms.is_none());
+    masters.sort_by_key(|one| one.role);
+    for one in masters {
+        let further = leader.member.further_addresses(one.member);
+        links
+            .masters
+            .push((one.machine, [vec![one.address], further].concat()));
+    }
+    let waiting = caller.and_then(|id| leader.newcomers.lock().get(&id).cloned());
+    if let Some(addresses) = waiting
+        && let Some(why) = newcomer_fault(leader, &addresses).await
+    {
+        links.inbound.push((leader.host.name.clone(), why));
+    }
+    // While a cluster is being secured, no one keyring reaches all minions.
+    if leader.trust.is_closed() && leader.trust.authority().is_some() {
+        try_minions(leader, caller, &mut links).await;
+    }
+    links
+}
+
+async fn try_minions(leader: &Leader, caller: Option<IdentityId>, links: &mut Links) {
+    let (keyring, mut running) = (&keyring(leader), leader.minions.roster_entries());
+    running.retain(|one| {
+        leader
+            .minions
+            .roster
+            .lock()
+            .get(one.minion)
+            .is_some_and(|one| one.runs())
+    });
+    let dials = Vec::from_iter(
+        running
+            .iter()
+            .map(|one| probe(keyring, None, one.minion, &one.addresses)),
+    );
+    let dialed: Vec<_> = stream::iter(dials).buffered(AT_ONCE).collect().await;
+    let (mut own, mut peers) = (None, Vec::new());
+    for (one, link) in running.iter().zip(dialed) {
+        match (link, caller.is_some() && one.identity == caller) {
+            (Ok(_), true) => own = Some(one),
+            (Ok(client), false) => {
+                links
+                    .minions
+                    .push((one.minion, one.host.clone(), one.addresses.clone()));
+                peers.push((&one.host, client));
+            }
+            (Err(why), true) => links
+                .inbound
+                .push((leader.host.name.clone(), why.to_string())),
+            (Err(_), false) => {}
+        }
+    }
+    let Some(own) = own else { return };
+    peers.truncate(PEERS_MAX);
+    let asked = Vec::from_iter(
+        peers
+            .iter()
+            .map(|(_, peer)| peer.probe(within(PEER_TIMEOUT), own.minion, own.addresses.clone())),
+    );
+    let answers = join_all(asked).await;
+    for ((host, _), answer) in peers.iter().zip(answers) {
+        if let Ok(Err(why)) = answer {
+            links.inbound.push((String::clone(host), why));
+        }
+    }
 }

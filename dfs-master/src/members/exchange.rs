@@ -1,21 +1,14 @@
 //! Exchanges states with the other masters, twice a second. A new master thus applies to its group,
 //! and a changed address is found.
 
-use super::{
-    fate::{self, Fate},
-    state::{Member, is_wildcard, millis, socket_of},
-};
+use super::state::{self, Fate, Member, is_wildcard, millis, socket_of};
 use crate::raft::{ANSWERS_FOR, Contact};
 use dfs_host::notify;
 use dfs_proto::{
     error::FsError,
     id::FilesystemId,
-    service::{ConsensusClient, MemberState},
-    wire::{Client, DialError, Greeting, Keyring, ServiceKind, dial_as, within},
-};
-use dfs_proto::{
-    service::{Holder, LinkFault, PeerReport},
-    wire::Padding,
+    service::{ConsensusClient, Holder, LinkFault, MemberState, PeerReport},
+    wire::{Client, DialError, Greeting, Keyring, Padding, ServiceKind, dial_as, within},
 };
 use futures::future::join_all;
 use std::{
@@ -263,7 +256,7 @@ impl Member {
             peers.note_progress(&theirs, own.applied);
         }
         let admitted = self.admitted.lock().as_ref().map(|saved| saved.index);
-        match fate::judge(&own, (&latest, admitted), &theirs) {
+        match state::judge(&own, (&latest, admitted), &theirs) {
             Some(Fate::Replaced(_))
                 if is_kept
                     || self.rollback().is_some() && peers.history.lock().recovery.is_none() =>

@@ -3,8 +3,6 @@
 
 mod alarms;
 mod exchange;
-mod fate;
-mod findings;
 mod links;
 mod plan;
 mod review;
@@ -12,11 +10,9 @@ mod shortages;
 mod state;
 mod status;
 mod ticks;
-mod witness;
 
 pub use exchange::await_leader;
-pub use fate::Fate;
 pub use links::stay_useful;
 pub use review::{expel, hand_over, remove, review, successor};
-pub use state::{Member, Watching};
+pub use state::{Fate, Member, Watching};
 pub use ticks::CHECKPOINT_INTERVAL;

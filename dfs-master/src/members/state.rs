@@ -1,21 +1,25 @@
-//! One master's process, whether it leads or not, and the state that it reports to the others.
+//! One master's process, whether it leads or not: the state that it reports, its marks of the history (M16),
+//! and its reasons to stop.
 
-use super::fate::Fate;
 use crate::{
     folder,
     leader_base::Host,
     space::Room,
     trust::{Secrets, TrustState},
 };
-use dfs_proto::service::{LinkFault, PeerReport};
+use dfs_host::threads;
 use dfs_proto::{
-    service::{IdentityState, MemberRecord, MemberState},
-    wire::Remembered,
+    log::{Mark, SignedMark},
+    service::{
+        Holder, IdentityState, LinkFault, MemberRecord, MemberState, Membership, PeerReport,
+    },
+    wire::{self, Remembered},
 };
 use dfs_trust::IdentityId;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     net::SocketAddr,
     sync::{
         Arc,
@@ -23,7 +27,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
 /// The level of the log commands that this build applies. A build that adds a command, or changes
 /// the effect of one, raises it, and uses the change only once all members report that level (M10).
@@ -189,7 +193,7 @@ impl Member {
     }
 
     /// The address by this master's settings, which may have a wildcard host.
-    pub(super) fn stated_address(&self) -> String {
+    fn stated_address(&self) -> String {
         let ports = self.secrets.ports.lock();
         let is_loopback = |at: &&String| socket_of(at).is_some_and(|at| at.ip().is_loopback());
         let advertised = self.host.settings.advertise.first();
@@ -247,7 +251,7 @@ impl Member {
     }
 
     /// The identities whose polls arrive. A broken link stays open for much longer.
-    pub(super) fn direct_watchers(&self) -> BTreeSet<IdentityId> {
+    fn direct_watchers(&self) -> BTreeSet<IdentityId> {
         let (now, mut polled) = (self.now(), self.polled.lock());
         polled.retain(|_, at| now < *at + POLLS_WITHIN);
         polled
@@ -324,4 +328,201 @@ impl Member {
             .answering(|state| state.epoch.is_some());
         self.trust.borrow().is_some() || serving.contains(&true)
     }
+}
+
+/// The interval between two checks of the membership.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The mark is saved at one of this many checks.
+const CHECKS_PER_MARK: u64 = 4;
+/// Time for a master to send its notices.
+const NOTICES_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Member {
+    /// This master's latest mark.
+    pub fn mark(&self) -> Option<SignedMark> {
+        let mark = self.host.group.peers.history.lock().mark()?;
+        Some(mark.signed(self.secrets.authority().as_deref()))
+    }
+
+    /// Takes a genuine mark as evidence.
+    pub(super) fn compare(&self, mark: Mark, holder: Holder) {
+        self.host
+            .group
+            .peers
+            .history
+            .lock()
+            .compare(mark, holder, &self.host.name);
+    }
+
+    /// Whether this master's log has the mark of a mount or minion. Only a genuine mark stops it.
+    pub fn covers(&self, seen: &SignedMark, witness: &str) -> bool {
+        let (group, last) = (&self.host.group, self.host.group.appended());
+        let is_genuine = match self.secrets.authority() {
+            Some(authority) => seen.is_by(&authority),
+            None => self.secrets.keyring.principal().is_none(),
+        };
+        if is_genuine {
+            self.compare(seen.mark, Holder::Witness(witness.to_owned()));
+        }
+        group.peers.history.lock().covers(&seen.mark, last)
+    }
+
+    /// Reads the notices of a master that refuses this one.
+    pub(super) async fn read_notices(&self, address: &str) -> Option<()> {
+        let authority = self.secrets.authority()?;
+        let posted = wire::notices(&address.parse().ok()?, NOTICES_TIMEOUT).await?;
+        let mark = posted
+            .iter()
+            .filter(|one| one.is_by(&authority))
+            .map(|one| one.mark)
+            .max()?;
+        match mark.lineage > self.host.group.peers.lineage() {
+            true => self.end_with(Fate::Replaced(mark.lineage)),
+            false => self.compare(mark, Holder::Master(address.to_owned())),
+        }
+        Some(())
+    }
+
+    /// Saves memberships and marks. Never returns.
+    pub(super) async fn keep_saving(&self) {
+        let mut has_failed = false;
+        for check in 0u64.. {
+            if let Err(error) = self.save(check % CHECKS_PER_MARK == 0).await
+                && !std::mem::replace(&mut has_failed, true)
+            {
+                tracing::info!("the file `masters` cannot be written: {error}");
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Saves the latest committed membership that names this member. A new mark alone is saved only if
+    /// it `is_due`. Waits for an earlier save, even a cancelled one.
+    pub async fn save(&self, is_due: bool) -> io::Result<()> {
+        let saving = Arc::clone(&self.saving).lock_owned().await;
+        let (group, saved) = (&self.host.group, self.admitted.lock().clone());
+        let (index, mark) = (saved.as_ref().map_or(0, |saved| saved.index), self.mark());
+        let theirs = group.peers.all().into_values().map(|peer| peer.state);
+        let theirs = theirs.filter(|state| group.peers.shares_history(state.member, state.process));
+        let all = theirs
+            .map(|state| state.membership)
+            .chain([group.membership()]);
+        let later = all.filter(|one| {
+            group.is_shared() && one.index > index && one.members.contains_key(&self.id())
+        });
+        let next = match (later.max_by_key(|one| one.index), saved) {
+            (Some(latest), _) => Remembered {
+                filesystem: self.host.filesystem,
+                lineage: group.peers.lineage(),
+                index: latest.index,
+                masters: latest
+                    .addresses()
+                    .iter()
+                    .flat_map(|at| at.parse())
+                    .collect(),
+                origins: Vec::new(),
+                mark,
+            },
+            (None, Some(saved)) if is_due && saved.mark != mark => Remembered { mark, ..saved },
+            (None, _) => return Ok(()),
+        };
+        *self.admitted.lock() = Some(next.clone());
+        // A master with an emptied data folder finds the second copy, and creates no new file system.
+        let is_copied = next.index > index && self.secrets.keyring.principal().is_some();
+        let identity = is_copied.then(|| self.secrets.settings.folders.identity.clone());
+        let disk = Arc::clone(&self.host.disk);
+        let is_whole = group.has_several_voters() && self.is_kept.swap(false, Ordering::Relaxed);
+        threads::blocking(move || {
+            let _saving = saving;
+            if is_whole {
+                dfs_host::disk::remove_if_there(&*disk, folder::KEPT)?;
+            }
+            let beside_key = identity.map_or(Ok(()), |folder| next.save(&folder));
+            folder::save_group(&*disk, &next).and(beside_key)
+        })
+        .await?
+    }
+}
+
+/// The reason why a master cannot continue with its log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Fate {
+    /// A committed membership no longer names it.
+    Removed,
+    /// A recovery at this epoch has replaced its group.
+    Replaced(u64),
+    /// It must fetch everything again from the masters at these addresses, as a new member (M8).
+    Rejoin(&'static str, Vec<String>),
+    /// Like `Rejoin`, but its stores may have changes that the group lacks, and are set aside.
+    Yield(&'static str, Vec<String>),
+}
+
+/// Judges by one other master. `latest` is the last membership in this master's log, and `admitted`
+/// the index of a committed one that named it.
+pub(super) fn judge(
+    own: &MemberState,
+    (latest, admitted): (&Membership, Option<u64>),
+    other: &MemberState,
+) -> Option<Fate> {
+    let theirs = &other.membership;
+    let rejoin = |why| Some(Fate::Rejoin(why, theirs.addresses()));
+    // A later log of this master has another member id.
+    let is_named = theirs
+        .members
+        .values()
+        .any(|record| match own.record.identity {
+            Some(_) => record.identity == own.record.identity,
+            None => latest
+                .members
+                .get(&own.member)
+                .is_some_and(|own| !own.address.is_empty() && own.address == record.address),
+        });
+    if other.lineage > own.lineage {
+        return match own.synced {
+            0 => rejoin("the file system was recovered"),
+            _ if is_named && theirs.voters.len() > 1 => Some(Fate::Yield(
+                "its data folder predates a recovery",
+                theirs.addresses(),
+            )),
+            _ => Some(Fate::Replaced(other.lineage)),
+        };
+    }
+    if other.lineage < own.lineage {
+        return None;
+    }
+    // The only voter has every committed entry.
+    if latest.voters.iter().eq([&own.member]) && theirs.index > latest.index {
+        return rejoin("its data folder was set back to an earlier state");
+    }
+    let is_later = admitted.is_some_and(|admitted| theirs.index > admitted);
+    match is_later && !theirs.members.contains_key(&own.member) {
+        true if is_named => rejoin("a later log of this master has replaced its log"),
+        is_absent => is_absent.then_some(Fate::Removed),
+    }
+}
+
+/// Whether two masters have changed their tables differently with the same entries.
+pub(super) fn differ(one: &MemberState, other: &MemberState) -> bool {
+    let mut digests = one.digests.iter();
+    digests.any(|(index, digest)| {
+        other
+            .digests
+            .get(index)
+            .is_some_and(|theirs| theirs != digest)
+    })
+}
+
+/// Whether a majority of the voters agree on a digest that differs from this master's.
+pub(super) fn is_outvoted(own: &MemberState, others: &[&MemberState]) -> bool {
+    let voters = || {
+        others
+            .iter()
+            .filter(|one| own.membership.voters.contains(&one.member))
+    };
+    own.digests.iter().any(|(index, digest)| {
+        let theirs = || voters().filter_map(|one| one.digests.get(index));
+        let is_common =
+            |one: &u32| theirs().filter(|other| *other == one).count() >= own.membership.majority();
+        theirs().any(|one| one != digest && is_common(one))
+    })
 }

@@ -1,19 +1,18 @@
 //! The periodic work of every master, and that of a follower in place of the leader's ticks.
 
-use super::{
-    fate::{self, Fate},
-    state::Member,
-};
+use super::state::{self, Fate, Member};
 use crate::{
     raft::ELECTION_TIMEOUT_MIN,
     space::{Reserve, Room},
 };
 use dfs_host::task;
-use dfs_meta::identity;
-use dfs_meta::tables::{
-    level::{self, Level},
-    rows::IndexRow,
-    txn::Rows,
+use dfs_meta::{
+    identity,
+    tables::{
+        level::{self, Level},
+        rows::IndexRow,
+        txn::Rows,
+    },
 };
 use dfs_proto::{
     error::FsError,
@@ -116,7 +115,7 @@ impl Upkeep {
         let answering = peers.values().filter(|peer| peer.answers(now));
         let mut states: Vec<&MemberState> = answering.map(|peer| &peer.state).collect();
         states.retain(|state| group.peers.shares_history(state.member, state.process));
-        if fate::is_outvoted(&own, &states) {
+        if state::is_outvoted(&own, &states) {
             let why = "its tables differ from those of the majority";
             member.end_with(Fate::Yield(why, own.membership.addresses()));
         }

@@ -131,7 +131,7 @@ impl Admission {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::minions::liveness::LivenessTimeouts;
+    use crate::minions::roster::LivenessTimeouts;
     use dfs_proto::{id::DiskId, minion::DiskState};
     use std::time::Duration;
 

@@ -1,13 +1,13 @@
-//! The roster of registered minions, with their last heartbeat, disk state and liveness.
+//! The roster of registered minions, with their disks. The age of its heartbeat makes a minion alive, suspect
+//! or dead.
 
-use super::{liveness::LivenessTimeouts, placement::Candidate};
+use super::placement::Candidate;
 use dfs_proto::{
     id::{DiskId, MinionId},
     minion::{DiskNote, DiskState, DrainObstacle, Liveness, MinionEntry, Registration},
     time::Timestamp,
 };
-use std::net::IpAddr;
-use std::{collections::BTreeMap, sync::Weak, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, sync::Weak, time::Duration};
 
 /// The roster entry of a minion.
 #[derive(Clone, Debug)]
@@ -350,6 +350,42 @@ impl Roster {
     }
 }
 
+/// The heartbeat interval and the timeouts that count from a minion's last heartbeat.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LivenessTimeouts {
+    /// The interval between heartbeats.
+    pub heartbeat: Duration,
+    /// After this time a minion gets no new blocks, and readers prefer other replicas.
+    pub suspect: Duration,
+    /// After this time the minion's replicas count as lost.
+    pub dead: Duration,
+    /// After this time its blocks are re-replicated. Blocks with one copy left wait only for
+    /// `dead`.
+    pub repair: Duration,
+}
+
+impl Default for LivenessTimeouts {
+    fn default() -> LivenessTimeouts {
+        LivenessTimeouts {
+            heartbeat: Duration::from_secs(1),
+            suspect: Duration::from_secs(3),
+            dead: Duration::from_secs(30),
+            repair: Duration::from_secs(60),
+        }
+    }
+}
+
+impl LivenessTimeouts {
+    /// Returns the liveness of a minion whose last heartbeat is `silence` old.
+    pub fn judge(&self, silence: Duration) -> Liveness {
+        match silence {
+            long if long >= self.dead => Liveness::Dead,
+            late if late >= self.suspect => Liveness::Suspect,
+            _ => Liveness::Alive,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -392,5 +428,15 @@ mod tests {
         );
         roster.discount_stall(at(20), at(152));
         assert!(roster.judge(&patience, at(152)).is_empty());
+    }
+
+    #[test]
+    fn liveness_changes_exactly_at_the_timeouts() {
+        let after = |ms| LivenessTimeouts::default().judge(Duration::from_millis(ms));
+        assert_eq!(after(0), Liveness::Alive);
+        assert_eq!(after(2_999), Liveness::Alive);
+        assert_eq!(after(3_000), Liveness::Suspect);
+        assert_eq!(after(29_999), Liveness::Suspect);
+        assert_eq!(after(30_000), Liveness::Dead);
     }
 }

@@ -1,9 +1,8 @@
 //! The registered minions, their liveness, and the copy counts that follow from their number.
 
 use super::{
-    liveness::LivenessTimeouts,
     placement::{Candidate, copies},
-    roster::{Member, Roster},
+    roster::{LivenessTimeouts, Member, Roster},
 };
 use crate::{
     leader_base::{Leadership, derefs_to_leadership},

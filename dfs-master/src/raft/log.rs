@@ -12,10 +12,9 @@
 use super::{
     fault::LogError,
     segment::{
-        Anchor, FOLDER, begin_segment, prepare_spare, recycle, reserve_next, segment_name,
-        write_anchor,
+        Anchor, FOLDER, VoteFile, begin_segment, prepare_spare, recycle, reserve_next,
+        segment_name, write_anchor,
     },
-    votes::VoteFile,
 };
 use dfs_host::disk::{Disk, DiskFile};
 use dfs_proto::{

@@ -1,9 +1,9 @@
 //! The master's write-ahead log and its Raft group, with openraft behind a facade.
 //!
-//! - `segment`, `votes`, `log`, `reading`, `recover`, `shipping` and `journal` store entries.
+//! - `segment`, `log`, `reading`, `recover`, `shipping` and `journal` store entries.
 //! - `types`, `shared`, `store`, `machine` and `network` implement openraft's traits.
 //! - `transfer` sends entries and images, `arrival` loads an image, and `arrears` tracks lagging members.
-//! - `retention` and `shrink` return the space of the log and of the tables.
+//! - `retention` returns the space of the log and of the tables.
 //! - `group`, `term`, `receive`, `history` and `peers` are the facade. They expose no openraft type.
 //!
 //! docs/internals/masters.md lists the guards around openraft, such as G2.
@@ -27,13 +27,11 @@ mod recover;
 mod retention;
 mod segment;
 mod shared;
-mod shipping;
-mod shrink;
+pub(crate) mod shipping;
 mod store;
 mod term;
 mod transfer;
 mod types;
-mod votes;
 
 #[cfg(test)]
 mod log_tests;

@@ -3,8 +3,9 @@
 use super::{
     fault::LogError,
     log::{Located, Log, Segment},
-    segment::{Anchor, FOLDER, read_all, read_anchor, reserve_next, segment_name, segment_of},
-    votes::VoteFile,
+    segment::{
+        Anchor, FOLDER, VoteFile, read_all, read_anchor, reserve_next, segment_name, segment_of,
+    },
 };
 use dfs_host::disk::Disk;
 use dfs_proto::{

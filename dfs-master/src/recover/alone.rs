@@ -1,10 +1,9 @@
 //! `dfs-master recover --alone`: makes a member the only master, after the loss of the majority.
 
 use super::{
-    authority::KEYS_SKIPPED,
-    build::{SEGMENT_BYTES, epochs_skipped, recovery},
+    build::{KEYS_SKIPPED, SEGMENT_BYTES, epochs_skipped, recovery},
     fault::RecoverError,
-    newer::Copies,
+    fetch::Copies,
 };
 use crate::{
     daemon::Stores,
@@ -16,11 +15,10 @@ use dfs_meta::{
     apply::{Machine, Settings},
     command::{Act, Command},
 };
-use dfs_proto::id::FilesystemId;
-use dfs_proto::wire::findings;
 use dfs_proto::{
     error::FsError,
-    wire::{Address, Greeting, Keyring, Remembered, ServiceKind, dial_as},
+    id::FilesystemId,
+    wire::{Address, Greeting, Keyring, Remembered, ServiceKind, dial_as, findings},
 };
 use futures::future::join_all;
 use std::{sync::Arc, time::Duration};

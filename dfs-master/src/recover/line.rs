@@ -2,11 +2,9 @@
 
 use super::{
     alone::alone,
-    authority::{AuthorityOptions, Inheritance},
-    build::{Made, Source, build},
+    build::{AuthorityOptions, Inheritance, Made, Source, build},
     fault::RecoverError,
-    fetch::Offer,
-    newer::Newer,
+    fetch::{Newer, Offer},
 };
 use crate::{
     daemon::Stores,

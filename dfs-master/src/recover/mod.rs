@@ -5,18 +5,13 @@
 //! marker is written last, so an interrupted recovery never passes as complete.
 
 mod alone;
-mod authority;
 mod build;
 mod fault;
 mod fetch;
 mod line;
-mod newer;
-
-pub use authority::{AuthorityOptions, Inheritance, Membership};
-pub use build::{Made, Source, build};
-pub use fault::RecoverError;
-pub use fetch::Offer;
-pub use line::{Line, is_subcommand, main, run};
-pub use newer::Newer;
 
 pub use alone::alone;
+pub use build::{AuthorityOptions, Inheritance, Made, Membership, Source, build};
+pub use fault::RecoverError;
+pub use fetch::{Newer, Offer};
+pub use line::{Line, is_subcommand, main, run};

@@ -176,7 +176,7 @@ impl Repair {
     ) -> Result<(), FsError> {
         for held in replicas {
             if held.block.is_shard() {
-                cold::reports::compare(self, minion, held, news)?;
+                cold::upkeep::compare(self, minion, held, news)?;
                 continue;
             }
             let row = self.reader.block(held.block)?;
@@ -244,7 +244,7 @@ impl Repair {
         named: &[ReplicaState],
         news: &mut News,
     ) -> Result<(), FsError> {
-        cold::reports::find_missing(self, minion, (from, to), named, news).await?;
+        cold::upkeep::find_missing(self, minion, (from, to), named, news).await?;
         let mut after = from;
         loop {
             let applied = self.reader.applied();

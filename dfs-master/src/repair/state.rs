@@ -2,26 +2,31 @@
 
 use super::{
     cold::state::Cold,
+    findings::Findings,
     jobs::Jobs,
     replica_plan::{RepairMinion, Wanted},
-    replicas::Replicas,
+    survey::Survey,
 };
 use crate::{
     leader_base::{Leadership, derefs_to_leadership},
     minions::Minions,
+    paged,
     sessions::Sessions,
     space::SpaceState,
     standby::StandbyState,
 };
 use dfs_meta::{
+    cold::{Form, form, forms},
     command::{Act, ReplicaNews},
-    reader::{BlockRow, BlockState, ReplicaHealth},
+    reader::{BlockRow, BlockState, Reader, ReplicaHealth},
+    tables::{rows::StripeRow, txn::Rows},
 };
 use dfs_proto::{
     error::FsError,
     extent::BLOCK_BYTES_MAX,
-    id::{BlockId, MinionId},
+    id::{BlockId, MinionId, SessionId},
     minion::Liveness,
+    session::BadReplica,
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -207,4 +212,112 @@ impl Repair {
             }
         }
     }
+}
+
+/// Maximum damaged replicas tracked, and likewise spared ones.
+const DAMAGED_MAX: usize = 100_000;
+
+/// The state of replicas that the tables do not record.
+#[derive(Default)]
+pub struct Replicas {
+    /// Replicas that are known to be damaged.
+    pub damaged: Mutex<BTreeSet<(BlockId, MinionId)>>,
+    /// Replicas spared because the tables may lack changes to their blocks.
+    pub spared: Mutex<BTreeSet<(BlockId, MinionId)>>,
+    /// The blocks whose copies are in doubt. No other lock is taken under it.
+    pub(crate) findings: Mutex<Findings>,
+    /// The background scan of replication health.
+    pub survey: Mutex<Survey>,
+    /// Writerless blocks that cannot be sealed, and fenced sessions with open blocks, as of the
+    /// last tick.
+    pub unsettled: Mutex<Unsettled>,
+}
+
+/// The result of the last scan of open blocks.
+#[derive(Clone, Default, Debug)]
+pub struct Unsettled {
+    /// Blocks without a writer that wait for minions.
+    pub waiting: Vec<BlockId>,
+    /// Sessions that have ended and whose blocks are still open.
+    pub fenced: Vec<SessionId>,
+}
+
+impl Replicas {
+    /// Records a damaged replica.
+    pub fn note_damaged(&self, block: BlockId, minion: MinionId) {
+        let mut damaged = self.damaged.lock();
+        let is_new = damaged.len() < DAMAGED_MAX && damaged.insert((block, minion));
+        drop(damaged);
+        self.survey.lock().touch(is_new.then_some(block));
+    }
+
+    /// Records that a client could not read a replica.
+    pub(crate) fn note_report(&self, bad: BadReplica) {
+        let (block, minion, why) = (bad.block, bad.minion, bad.why);
+        if bad.damaged {
+            tracing::warn!(%block, %minion, "a client read damaged bytes: {why}");
+            self.note_damaged(block, minion);
+        } else {
+            tracing::debug!(%block, %minion, "a client could not read: {why}");
+            self.findings.lock().doubt(block);
+        }
+    }
+
+    /// Whether a replica is known to be damaged.
+    pub fn is_damaged(&self, block: BlockId, minion: MinionId) -> bool {
+        self.damaged.lock().contains(&(block, minion))
+    }
+
+    /// Marks a replica as spared.
+    pub fn spare(&self, block: BlockId, minion: MinionId) {
+        let mut spared = self.spared.lock();
+        if spared.len() < DAMAGED_MAX {
+            spared.insert((block, minion));
+        }
+    }
+
+    /// Whether any replica of the block is spared.
+    pub fn is_spared(&self, block: BlockId) -> bool {
+        let spared = self.spared.lock();
+        let mut of_it = spared.range((block, MinionId(0))..=(block, MinionId(u32::MAX)));
+        of_it.next().is_some()
+    }
+}
+
+impl Repair {
+    /// Preloads the forms of blocks or shards.
+    pub(crate) async fn preload(&self, blocks: Vec<BlockId>) {
+        if !blocks.is_empty() {
+            let read =
+                move |reader: &Reader| blocks.iter().try_for_each(|block| load(reader, *block));
+            paged::preload(&self.reader, read).await;
+        }
+    }
+
+    /// The next page of all blocks. It may be outdated.
+    pub(crate) async fn forms_after(&self, after: BlockId) -> Result<Vec<Form>, FsError> {
+        paged::query(&self.reader, move |reader| {
+            Ok(forms(&reader.view_tables(), after, PAGE)?)
+        })
+        .await
+    }
+
+    /// Whether any file references a block. The answer may be outdated.
+    pub(crate) async fn is_used(&self, block: BlockId) -> Result<bool, FsError> {
+        paged::query(&self.reader, move |reader| reader.is_used(block)).await
+    }
+}
+
+/// Reads the form of a block or shard, and the references that would prevent its deletion.
+fn load(reader: &Reader, mut block: BlockId) -> Result<(), FsError> {
+    let view = reader.view_tables();
+    if let Some((id, _)) = block.as_shard() {
+        block = view
+            .row::<StripeRow>(id)?
+            .map_or(block, |stripe| stripe.outline.block);
+    }
+    if form(&view, block)?.is_none_or(|form| form.row.state == BlockState::Collecting) {
+        reader.is_used(block)?;
+    }
+    Ok(())
 }

@@ -1,14 +1,14 @@
 //! The master's admin RPC service, called by the `dfs` command.
 
-use super::{facts::TRIAL_AGE_MAX, overview::AdminService};
+use super::overview::{AdminService, TRIAL_AGE_MAX};
 use crate::{
     fsck::{blocks, tables},
     leader_base::paths,
     machines::{self, absence, mounts},
     members, paged,
-    repair::{cold, last_copies, losses, policies, retire},
+    repair::{cold, losses, policies, retire},
     sessions::inquiry,
-    snapshots::{offsite, pins, requests, undo, usage},
+    snapshots::{offsite, pins, requests, undo},
     space::{propagated, quotas},
     standby::stream,
 };
@@ -299,7 +299,7 @@ impl Admin for AdminService {
         asker: Asker,
         request: DiffRequest,
     ) -> Result<DiffPage, FsError> {
-        crate::snapshots::diff::page(&self.leader.snapshots, asker, request).await
+        crate::snapshots::requests::page(&self.leader.snapshots, asker, request).await
     }
 
     async fn name_snapshot(
@@ -422,11 +422,11 @@ impl Admin for AdminService {
     }
 
     async fn snapshot_directories(self, _: Context) -> Result<Vec<DirectorySpace>, FsError> {
-        usage::directories(&self.leader.snapshots).await
+        requests::directories(&self.leader.snapshots).await
     }
 
     async fn snapshot_causes(self, _: Context) -> Result<Vec<CauseSpace>, FsError> {
-        usage::causes(&self.leader.snapshots).await
+        requests::causes(&self.leader.snapshots).await
     }
 
     async fn set_snapshot_floor(self, _: Context, bytes: u64) -> Result<(), FsError> {
@@ -444,11 +444,11 @@ impl Admin for AdminService {
         directory: InodeId,
         is_excluded: bool,
     ) -> Result<(), FsError> {
-        usage::exclude(&self.leader.snapshots, directory, is_excluded).await
+        requests::exclude(&self.leader.snapshots, directory, is_excluded).await
     }
 
     async fn exclusions(self, _: Context) -> Result<Vec<Bytes>, FsError> {
-        usage::excluded(&self.leader.snapshots).await
+        requests::excluded(&self.leader.snapshots).await
     }
 
     async fn fleet(self, _: Context) -> Result<Fleet, FsError> {
@@ -488,7 +488,7 @@ impl Admin for AdminService {
         minions: Vec<MinionId>,
         leave: bool,
     ) -> Result<LastCopies, FsError> {
-        last_copies::find(&self.leader.repair, &minions, leave).await
+        retire::last_copies(&self.leader.repair, &minions, leave).await
     }
 
     async fn set_cold(self, _: Context, setting: ColdSetting) -> Result<(), FsError> {

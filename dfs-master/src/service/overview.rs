@@ -1,23 +1,39 @@
-//! Assembles the status of the cluster from the state of all features.
+//! Assembles the status and the [`Facts`] from the state of all features. Other masters fetch the leader's,
+//! so that all pages and metrics agree.
 
 use super::alarms::{Health, alarms, of_speeds};
 use crate::{
+    activity,
     leader::Leader,
-    machines::{self, duties, mounts},
+    leader_base::paths,
+    machines::{self, duties, mounts, trials},
+    members::Member,
     repair::{Replicated, cold, policies},
+    sessions::inquiry,
     snapshots::{offsite, pins, requests},
+    space::quotas,
     volumes,
 };
 use dfs_host::report::{disk_drain_note, minion_drain_note, reach_alarm};
+use dfs_meta::machines::events;
 use dfs_proto::{
     block::Copies,
     error::FsError,
     id::{InodeId, SessionId},
     log::StandbyStatus,
     minion::Liveness,
-    service::{Alarm, Condition, DrainStatus, MinionStatus, RepairProgress, SessionStatus, Status},
+    service::{
+        AdminClient, Alarm, Condition, DrainStatus, Fact, Facts, LockWait, MinionStatus,
+        RepairProgress, SessionStatus, Status, Wanted,
+    },
+    wire::{Client, Greeting, ServiceKind, dial_as, within},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::runtime::Handle;
 
 /// Maximum sessions listed in the status.
 const SESSIONS_MAX: usize = 1000;
@@ -143,7 +159,7 @@ impl AdminService {
             fleet.notes.extend(minion_drain_note(
                 &status,
                 one,
-                cold::status::lacks_room_to_leave(&leader.repair),
+                cold::requests::lacks_room_to_leave(&leader.repair),
             ));
             let own = drains.iter().filter(|drain| drain.minion == one.minion);
             let note =
@@ -164,7 +180,7 @@ impl AdminService {
             drains,
             named: leader.snapshots.named()?,
             offsite: leader.snapshots.pins()?.offsite,
-            cold: Some(cold::status::status(&leader.repair)?),
+            cold: Some(cold::requests::status(&leader.repair)?),
         })
     }
 
@@ -220,7 +236,7 @@ impl AdminService {
                 load.map_or(0, |load| millis(load.waiting.longest)),
             ));
         }
-        all.extend(cold::status::alarms(&leader.repair));
+        all.extend(cold::requests::alarms(&leader.repair));
         all.extend(leader.conflicts_alarm());
         all.extend(volumes::findings(leader)?.0);
         all.extend(requests::alarm(&leader.snapshots)?);
@@ -317,4 +333,145 @@ impl AdminService {
             page: leader.host.metrics.page.get().cloned(),
         })
     }
+}
+
+/// Commands poll, so a trial of the masters' disks serves for this time.
+pub(super) const TRIAL_AGE_MAX: Duration = Duration::from_secs(1);
+/// The events of one reply.
+const EVENTS_MAX: usize = 100;
+
+impl AdminService {
+    /// Answers a request whose names the caller may see.
+    pub(super) async fn answer(&self, wanted: &Wanted) -> Result<Facts, FsError> {
+        if wanted.tries_disks.is_some() {
+            tokio::join!(
+                trials::for_status(&self.leader),
+                self.leader.member.try_disks(TRIAL_AGE_MAX)
+            );
+        } else if wanted.is_command.is_some() {
+            if wanted.facts().any(|fact| fact == Fact::MastersBehind) {
+                self.leader.member.try_disks(TRIAL_AGE_MAX).await;
+            }
+        } else if wanted.facts().any(|fact| fact == Fact::Condition) {
+            // A viewer waits for no trial, and sees its result in a later reply.
+            self.leader.is_viewed.store(true, Ordering::Relaxed);
+        }
+        let mut all = Facts::default();
+        for fact in wanted.facts() {
+            Box::pin(self.add(fact, wanted, &mut all)).await?;
+        }
+        Ok(all)
+    }
+
+    /// One fact, for a call of the previous release.
+    pub(super) async fn one<T>(
+        &self,
+        fact: Fact,
+        field: fn(Facts) -> Option<T>,
+    ) -> Result<T, FsError> {
+        let found = field(self.answer(&Wanted::only(&[fact])).await?);
+        Ok(found.expect("the leader knows this fact in every state"))
+    }
+
+    async fn add(&self, fact: Fact, wanted: &Wanted, all: &mut Facts) -> Result<(), FsError> {
+        let leader = &*self.leader;
+        let (roster, snapshots) = (&leader.minions.roster, &leader.snapshots);
+        match fact {
+            Fact::Now => all.now = Some(leader.host.clock.wall()),
+            Fact::Condition => all.condition = Some(self.assess(false)?),
+            Fact::Masters => all.masters = Some(leader.member.status()),
+            Fact::MastersBehind => {
+                let masters = leader.member.status().masters.into_iter();
+                all.masters_behind = Some(
+                    masters
+                        .filter_map(|one| Some((one.member, one.behind?)))
+                        .collect(),
+                );
+            }
+            Fact::DiskNotes => all.disk_notes = Some(roster.lock().disk_notes()),
+            Fact::Scrubs => all.scrubs = Some(roster.lock().scrubs()),
+            Fact::OffsiteProgress => all.offsite_progress = offsite::progress(snapshots)?,
+            Fact::Occupancy => {
+                all.occupancy =
+                    Some(quotas::occupancy(&leader.space, trials::all_count(leader)).await?);
+            }
+            Fact::SnapshotSpace => all.snapshot_space = Some(snapshots.snapshot_space()?),
+            Fact::Backup => all.backup = snapshots.backup_space()?,
+            Fact::Evictions => all.evictions = Some(snapshots.snapshot_space_row()?.evictions),
+            Fact::Volumes => all.volumes = Some(volumes::describe(leader).await?),
+            Fact::Snapshots => all.snapshots = Some(snapshots.snapshots()?),
+            Fact::Sessions => all.sessions = Some(self.sessions(leader.now())?),
+            Fact::Quotas => all.quotas = Some(quotas::fullest_described(&leader.space).await?),
+            Fact::Activity => {
+                all.activity = Some(activity::overview(&leader.activity, &leader.minions).await?)
+            }
+            Fact::Users => all.users = Some(activity::users(&leader.activity, &leader.minions)?),
+            Fact::LockWaits => all.lock_waits = Some(self.lock_waits().await?),
+            Fact::Events => {
+                let before = wanted.events_before.unwrap_or(u64::MAX);
+                all.events = Some(events(&leader.reader.view_tables(), before, EVENTS_MAX)?);
+            }
+            Fact::Charts => {
+                let query = wanted.charts.unwrap_or_default();
+                all.charts = Some(leader.host.metrics.charts.lock().select(query));
+            }
+        }
+        Ok(())
+    }
+
+    async fn lock_waits(&self) -> Result<Vec<LockWait>, FsError> {
+        let waits = inquiry::waits(&self.leader.sessions).await?;
+        let inodes = waits.iter().map(|(inode, _)| *inode).collect();
+        let mut paths =
+            BTreeMap::from_iter(paths::of_within(&self.leader, inodes, paths::SEARCH_MAX).await?);
+        let named = |(inode, wait)| LockWait {
+            path: paths::shown(paths.remove(&inode)),
+            ..wait
+        };
+        Ok(waits.into_iter().map(named).collect())
+    }
+}
+
+/// The timeout of the dial, and that of the call.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The condition, or `None` if no leader answers. Blocks a thread of the runtime's pool.
+pub(crate) fn condition(
+    member: &Member,
+    leader: Option<&Arc<Leader>>,
+) -> Option<Result<Condition, FsError>> {
+    match leader.cloned() {
+        Some(leader) => {
+            leader.is_viewed.store(true, Ordering::Relaxed);
+            Some(AdminService { leader }.assess(false))
+        }
+        None => {
+            let asking = facts(member, None, Wanted::only(&[Fact::Condition]));
+            Handle::current().block_on(asking)?.ok()?.condition.map(Ok)
+        }
+    }
+}
+
+/// The facts, or `None` if no leader answers.
+pub(crate) async fn facts(
+    member: &Member,
+    leader: Option<Arc<Leader>>,
+    wanted: Wanted,
+) -> Option<Result<Facts, FsError>> {
+    if let Some(leader) = leader {
+        return Some(AdminService { leader }.answer(&wanted).await);
+    }
+    let link = dial(member).await?;
+    link.facts(within(TIMEOUT), wanted).await.ok()?.ok().map(Ok)
+}
+
+/// A link to the leader that this master follows.
+pub(crate) async fn dial(member: &Member) -> Option<AdminClient> {
+    let greeting = Greeting {
+        service: ServiceKind::Admin,
+        filesystem: Some(member.host.filesystem),
+    };
+    let address = member.onward()?.parse().ok()?;
+    let dialed = dial_as(&member.secrets.keyring, &address, &greeting, TIMEOUT).await;
+    Some(AdminClient::over(dialed.ok()?.link))
 }

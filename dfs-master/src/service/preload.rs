@@ -81,7 +81,7 @@ fn load(reader: &Reader, request: &Call, now: Timestamp) -> Result<(), FsError> 
             reader.load_inodes(request.added.iter().copied().take(ADDED_MAX))?
         }
         Call::Survey { request, .. } => {
-            _ = super::survey::list(&reader.view_tables(), request, |_| true)?
+            _ = super::listing::list(&reader.view_tables(), request, |_| true)?
         }
         Call::Parent { inode, .. } => _ = reader.parent(*inode)?,
         Call::Getattr { inode, .. }

@@ -1,20 +1,24 @@
-//! The master's side of write-behind: grants write leases on new directories, and applies batches.
+//! The master's side of write-behind: grants write leases on new directories and redo blocks, and applies
+//! batches.
 //!
 //! A batch waits for no other session (W4). Its changes are already acknowledged, so a directory gets
 //! no write lease where a quota or a full disk could refuse them (W5).
 
 use super::change::Extra;
-use crate::{leader::Leader, leader_base::unexpected};
+use crate::{leader::Leader, leader_base::unexpected, repair::can_replay, sessions::Pause};
 use dfs_meta::{
     command::{Act, Outcome},
     namespace::outbox,
-    tables::{rows::OpenRow, txn::Rows},
+    tables::{
+        rows::{OpenRow, RedoRow},
+        txn::Rows,
+    },
 };
 use dfs_proto::{
     attr::Attr,
     change::{Change, Changed, Logged, Make, Ticket},
     error::FsError,
-    id::{InodeId, SessionId},
+    id::{BlockId, InodeId, SessionId},
     session::{
         OutboxChange,
         batch::{BATCH_CHANGES_MAX, Deferred},
@@ -22,7 +26,7 @@ use dfs_proto::{
     },
 };
 use std::{sync::Arc, time::Duration};
-use tokio::time::timeout;
+use tokio::{sync::RwLockReadGuard, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum wait of a create for the batch that was sent before it.
@@ -192,5 +196,49 @@ impl Leader {
         new.iter()
             .for_each(|inode| leases.claim_new(session, *inode, now));
         Ok(new)
+    }
+}
+
+/// Orders a change with the spans of redo blocks, until it is dropped.
+type Order<'a> = (Option<Pause>, Option<RwLockReadGuard<'a, ()>>);
+
+impl Leader {
+    /// Prepares a change that begins a span, or must follow its end (R3).
+    pub(super) async fn prepare_span(
+        &self,
+        ticket: Ticket,
+        change: &Change,
+    ) -> Result<Order<'_>, FsError> {
+        match change {
+            Change::EndSession
+            | Change::Reset { .. }
+            | Change::ResetPart { .. }
+            | Change::Outbox(OutboxChange::Pin | OutboxChange::Resume) => {
+                let pause = Box::pin(self.sessions.replayed_soon(ticket.session)).await?;
+                Ok((Some(pause), None))
+            }
+            Change::Redo(Redo::Begin { block, .. }) if !self.reader.has_answered(ticket)? => {
+                Ok((None, Some(Box::pin(self.admit_span(ticket, *block)).await?)))
+            }
+            Change::Redo(Redo::Log(_)) => Err(FsError::NotPermitted),
+            _ => Ok((None, None)),
+        }
+    }
+
+    async fn admit_span(
+        &self,
+        ticket: Ticket,
+        block: BlockId,
+    ) -> Result<RwLockReadGuard<'_, ()>, FsError> {
+        let span = self.reader.view_tables().row::<RedoRow>(ticket.session)?;
+        // A lone master may lose its unsynced log, with the `Begin` and the changes on which the commits build.
+        let is_possible = self.host.group.has_several_voters()
+            && self.raise_level().await?
+            && (span.is_some_and(|span| span.block == block)
+                || can_replay(&self.repair, block).await?);
+        match is_possible {
+            true => self.sessions.admit_span(ticket.session).await,
+            false => Err(FsError::NotPermitted),
+        }
     }
 }

@@ -12,8 +12,8 @@
 //! - Changing only a file's attributes leaves its cached data valid, so holders stay registered for
 //!   later recalls.
 //!
-//! A contended directory is *hot* for a while: it is not leased, so its changes need no recalls.
-//! Only its `permissions` are.
+//! A contended directory is *hot* for a while: it is not leased, so its changes need no recalls. Only its
+//! permissions are.
 //!
 //! A session may take the **write lease** if its own change leaves it as a file's only holder.
 //! Other sessions get no reply about the file until the writer has *shared*, that is, committed its
@@ -22,7 +22,6 @@
 //! or acquires.
 
 mod acquire;
-mod permissions;
 mod sweep;
 mod withheld;
 

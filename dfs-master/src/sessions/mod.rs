@@ -5,7 +5,6 @@
 mod acquisitions;
 mod ahead;
 mod claim_queues;
-mod crossing;
 mod deadlock;
 mod drain;
 mod entry;
@@ -14,17 +13,14 @@ mod footprint;
 mod grace;
 mod holders;
 pub(crate) mod inquiry;
-mod lapse;
 mod leases;
 mod lock_queues;
 pub(crate) mod locks;
-mod programs;
 mod recall;
 mod redo;
 mod remotes;
 mod state;
 mod table;
-mod trees;
 pub(crate) mod watchers;
 mod write_leases;
 

@@ -1,29 +1,28 @@
-//! Runs one undo or clone: chooses its aim, counts its names, and restores them under lease recalls.
+//! Runs one undo or clone: chooses its aim, counts its names, and restores them under lease recalls. A clone
+//! has a hidden name until it is whole.
 //!
 //! A job has one step in the log at a time, so jobs take turns.
 
-use super::{
-    claims::{Claim, Purpose},
-    clone,
-    state::SnapshotState,
-};
-use crate::space::INODE_BYTES_MIN;
+use super::state::{Claim, Purpose, SnapshotState};
+use crate::space::{INODE_BYTES_MIN, Room};
 use dfs_meta::{
     command::{Act, HistoryChange, JobStep},
     reader::Reader,
     snapshots::{
         Restore, job, partial_name,
         plan::{Plan, aim},
+        retention::PAUSE_PERCENT,
         turns,
     },
-    tables::rows::{Job, Running},
+    tables::rows::{Cloning, Job, Running},
 };
 use dfs_proto::{
     error::FsError,
     id::InodeId,
     name::Name,
     service::{
-        Asker, Retention, UndoAnswer, UndoNotes, UndoRefusal, UndoRequest, UndoScope, UndoState,
+        Asker, Retention, UndoAnswer, UndoNotes, UndoRefusal, UndoReport, UndoRequest, UndoScope,
+        UndoState,
     },
 };
 use std::{sync::atomic::Ordering, time::Duration};
@@ -69,7 +68,7 @@ fn prepare(
         },
     };
     if let Mode::Clone(to) = mode {
-        clone::redirect(&mut job, to);
+        redirect(&mut job, to);
     }
     Ok(Ok((job, continues)))
 }
@@ -131,7 +130,7 @@ impl Runner<'_> {
         let mut cloning = None;
         if let Mode::Clone(to) = mode {
             cloning = snapshots
-                .scan(move |reader| clone::facts(reader, &request, to))
+                .scan(move |reader| facts(reader, &request, to))
                 .await?;
             if cloning.is_none() {
                 return Ok(false);
@@ -216,7 +215,7 @@ impl Runner<'_> {
         if let Mode::Clone(to) = mode {
             let planned = report.clone();
             snapshots
-                .scan(move |reader| clone::check_quotas(reader, to, &planned))
+                .scan(move |reader| check_quotas(reader, to, &planned))
                 .await?;
         }
         let free = snapshots.space.room().unwrap_or_default().bytes();
@@ -224,7 +223,7 @@ impl Runner<'_> {
         // An undo may take the last room, because its files would otherwise expire.
         if is_full
             || report.names > free / (2 * INODE_BYTES_MIN)
-            || mode != Mode::Restore && !clone::fits(snapshots, report.names, report.bytes).await?
+            || mode != Mode::Restore && !fits(snapshots, report.names, report.bytes).await?
         {
             return refused(UndoRefusal::NoRoom(report.names));
         }
@@ -285,7 +284,7 @@ impl Runner<'_> {
         let snapshots = self.snapshots;
         let is_full = snapshots.space.reserve.lock().read_only();
         let grows = self.claim.purpose == Purpose::Clone && undo.report.done < undo.report.names;
-        if is_full || grows && !clone::fits(snapshots, 0, 0).await? {
+        if is_full || grows && !fits(snapshots, 0, 0).await? {
             let why = "the disk of the master is full, or nearly; make space on it";
             return Err(FsError::NoSpace(why.to_owned()));
         }
@@ -308,7 +307,7 @@ impl Runner<'_> {
         }
         if work.names.is_empty() {
             let notes = Box::new(work.plan.notes());
-            let renamed = clone::renamed(snapshots, &undo.request)?;
+            let renamed = renamed(snapshots, &undo.request)?;
             self.log(JobStep::End(notes), renamed).await?;
             return Ok(work);
         }
@@ -326,4 +325,111 @@ impl Runner<'_> {
             .drain(..usize::try_from(done).expect("a step has few names"));
         Ok(work)
     }
+}
+
+/// The most bytes that a file has in the tables.
+const INLINE_BYTES: u64 = 4096;
+/// The pages that rows may need which no checkpoint has written yet.
+const UNWRITTEN_BYTES: u64 = 64 << 20;
+/// A clone leaves at least the room for its next step.
+const STEP_BYTES: u64 = 2 << 20;
+
+/// The room that both the leader and a majority of the voters have.
+fn room(snapshots: &SnapshotState) -> Room {
+    let (own, group) = (
+        snapshots.space.room().unwrap_or_default(),
+        &snapshots.host.group,
+    );
+    let (membership, mut others) = (group.membership(), group.peers.answering(|one| one.member));
+    others.retain(|id| membership.voters.contains(id));
+    let of = |id| group.rooms.lock().get(id).copied().unwrap_or(u64::MAX);
+    let mut lacks = Vec::from_iter(others.iter().map(|id| own.bytes().saturating_sub(of(id))));
+    lacks.push(0);
+    lacks.sort_unstable();
+    own.without(lacks.get(membership.majority() - 1).copied().unwrap_or(0))
+}
+
+/// Whether these further names and bytes leave enough room for snapshots and for other writers.
+pub(super) async fn fits(
+    snapshots: &SnapshotState,
+    names: u64,
+    bytes: u64,
+) -> Result<bool, FsError> {
+    let present = snapshots.reader.totals()?.inodes;
+    let fits_beside = |other: u64| {
+        let room = room(snapshots);
+        // Old versions inflate the average, and files on minions the bytes.
+        let by_size = 2 * INODE_BYTES_MIN + (bytes / names.max(1)).min(INLINE_BYTES);
+        let needed = names.saturating_mul(by_size.min(room.inode_bytes(present)));
+        let left = room.without(needed.saturating_add(other));
+        left.bytes() > STEP_BYTES && !left.is_below(PAUSE_PERCENT)
+    };
+    if fits_beside(UNWRITTEN_BYTES) {
+        return Ok(true);
+    }
+    snapshots.checkpoint().await?;
+    Ok(fits_beside(0))
+}
+
+/// The facts of a clone, or `None` if its name is in use.
+pub(super) fn facts(
+    reader: &Reader,
+    request: &UndoRequest,
+    to: InodeId,
+) -> Result<Option<Cloning>, FsError> {
+    let (UndoScope::At(_), Some(name)) = (request.scope, request.new_name.clone()) else {
+        return Err(FsError::Invalid(
+            "a clone needs a time and a new name".to_owned(),
+        ));
+    };
+    match reader.lookup(to, &name) {
+        Ok(_) => return Ok(None),
+        Err(FsError::NotFound) => {}
+        Err(error) => return Err(error),
+    }
+    Ok(Some(Cloning {
+        token: request.token,
+        from: request.subject.directory,
+        name,
+        snapshot: None,
+    }))
+}
+
+/// Points a resolved job at the destination.
+pub(super) fn redirect(job: &mut Job, to: InodeId) {
+    job.request.subject.directory = to;
+    job.request.new_name = Some(job.request.hidden_name());
+}
+
+/// Refuses a copy that would exceed a quota of its destination.
+fn check_quotas(reader: &Reader, to: InodeId, planned: &UndoReport) -> Result<(), FsError> {
+    for (_, quota) in reader.quotas_of(to)? {
+        let exceeds = |limit: Option<u64>, used: u64, more| {
+            limit.is_some_and(|limit| used.saturating_add(more) > limit)
+        };
+        if exceeds(quota.limits.bytes, quota.counted.bytes, planned.bytes)
+            || exceeds(quota.limits.inodes, quota.counted.inodes, planned.names)
+        {
+            return Err(FsError::NoSpace(format!(
+                "a quota of the destination has no room for {} under {} names; see `dfs quota show`",
+                dfs_host::settings::show_bytes(planned.bytes),
+                planned.names
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The two names that the end of this undo changes, if it is a clone.
+pub(super) fn renamed(
+    snapshots: &SnapshotState,
+    request: &UndoRequest,
+) -> Result<Vec<(InodeId, Option<Name>)>, FsError> {
+    let clone = snapshots.pins()?.clone_of(request.token);
+    let names = clone
+        .into_iter()
+        .flat_map(|clone| [clone.name, request.hidden_name()]);
+    Ok(names
+        .map(|name| (request.subject.directory, Some(name)))
+        .collect())
 }

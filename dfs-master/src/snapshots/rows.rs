@@ -86,7 +86,7 @@ impl SnapshotState {
         files: u64,
         bytes: u64,
     ) -> Result<(), FsError> {
-        let limit = crate::repair::last_copies::NAMES_MAX;
+        let limit = crate::repair::retire::NAMES_MAX;
         let path = self.scan(move |reader| Ok(path_of(&reader.view_tables(), largest, limit)?));
         let path = path.await?.unwrap_or_default();
         let eviction = Eviction {

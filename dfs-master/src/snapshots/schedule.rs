@@ -1,6 +1,10 @@
 //! Takes and expires snapshots, collects the versions that none contains, and builds the index of changes.
 
-use super::{offsite, pace::Pace, pins, shedding::Shedder, state::SnapshotState};
+use super::{
+    offsite, pins,
+    shedding::{Pace, Shedder},
+    state::SnapshotState,
+};
 use crate::folder;
 use dfs_meta::{
     command::HistoryChange,

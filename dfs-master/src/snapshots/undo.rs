@@ -4,9 +4,8 @@
 
 pub(crate) use super::job::Mode;
 use super::{
-    claims::{Claim, Claimed, Purpose},
     job::Runner,
-    state::SnapshotState,
+    state::{Claim, Claimed, Purpose, SnapshotState},
 };
 use dfs_host::task;
 use dfs_meta::{

@@ -1,9 +1,9 @@
-//! Computes how many file bytes the minions can store, counting each shared file system once.
+//! Computes how many file bytes the minions can store. A shared file system counts once, and each replica
+//! needs its own minion.
 //!
 //! The last 64 MiB of each file system are headroom. It absorbs block headers and late heartbeats,
 //! and lets programs replace data on a full cluster, since every overwrite takes new space first.
 
-use super::file_bytes::logical_bytes;
 use crate::minions::{Member, Roster};
 use dfs_proto::{block::Copies, minion::Liveness};
 use std::collections::BTreeMap;
@@ -109,4 +109,43 @@ fn shares(members: &[&Member], tier: Tier) -> Vec<u64> {
 fn disks(member: &Member) -> impl Iterator<Item = (u64, Option<u64>)> {
     let working = member.disks.iter().filter(|disk| disk.failed.is_none());
     working.map(|disk| (disk.bytes_free, member.volumes.get(&disk.disk).copied()))
+}
+/// Returns the bytes that can be stored `copies` times on distinct minions with `rooms` bytes free.
+/// This is the largest `b` with `sum(min(room, b)) >= copies * b`.
+fn logical_bytes(rooms: &[u64], copies: u32) -> u64 {
+    let copies = u64::from(copies.max(1));
+    let mut rooms = rooms.to_vec();
+    rooms.sort_unstable_by(|a, b| b.cmp(a));
+    // Each count of minions with at least b bytes free yields an upper bound on b.
+    let mut rest: u128 = rooms.iter().map(|room| u128::from(*room)).sum();
+    let mut best = 0;
+    for (above, room) in (0..copies).zip(rooms.iter().chain(std::iter::repeat(&0))) {
+        // The `above` largest minions contribute b each, and the rest all their space.
+        let share = rest / u128::from(copies - above);
+        let b = u64::try_from(share).unwrap_or(u64::MAX);
+        best = if above == 0 { b } else { best.min(b) };
+        rest -= u128::from(*room);
+    }
+    best
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn oracle(rooms: &[u64], copies: u32) -> u64 {
+        let fits = |b: u64| rooms.iter().map(|r| *r.min(&b)).sum::<u64>() >= u64::from(copies) * b;
+        (0..=rooms.iter().sum::<u64>())
+            .rev()
+            .find(|b| fits(*b))
+            .expect("0 fits")
+    }
+
+    proptest! {
+        #[test]
+        fn logical_bytes_matches_its_definition(rooms in prop::collection::vec(0u64..40, 0..6), copies in 1u32..5) {
+            prop_assert_eq!(logical_bytes(&rooms, copies), oracle(&rooms, copies));
+        }
+    }
 }

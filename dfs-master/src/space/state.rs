@@ -1,6 +1,10 @@
 //! The leader's state about disk space: grants to sessions, and the reserve of the master's disk.
 
-use super::{grants::Grants, reserve::Reserve, room::Room, walks::Walks};
+use super::{
+    grants::Grants,
+    reserve::{Reserve, Room},
+    walks::Walks,
+};
 use crate::{
     leader_base::{Leadership, derefs_to_leadership},
     minions::Minions,

@@ -1,6 +1,6 @@
 //! Marks a subtree for limited clients, and guards its border against links and clones.
 
-use super::{recount::count_at_once, state::SpaceState};
+use super::{quotas::count_at_once, state::SpaceState};
 use dfs_meta::{
     command::{Act, QuotaRuleChange},
     quota::defaults,

@@ -3,7 +3,10 @@
 //! The authority is saved before the tables depend on it. A crash between any two steps leaves a
 //! state that the next start or `dfs init` completes.
 
-use super::{folders::KeyError, secrets::current, state::TrustState};
+use super::{
+    secrets::{KeyError, current},
+    state::TrustState,
+};
 use dfs_meta::identity::{Newcomer, TrustChange};
 use dfs_proto::{
     error::FsError,

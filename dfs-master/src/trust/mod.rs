@@ -3,14 +3,9 @@
 mod access;
 pub(crate) mod capability;
 mod changes;
-mod folders;
-pub(crate) mod group;
 mod identities;
 pub(crate) mod init;
-mod keys;
 mod notices;
-mod owners;
-mod refusals;
 pub(crate) mod renewal;
 mod secrets;
 mod state;
@@ -18,7 +13,6 @@ mod stored;
 mod tokens;
 
 pub use access::Access;
-pub use folders::{Folders, KeyError};
 pub use init::{HEARTBEAT_MAX, resume};
-pub use secrets::Secrets;
+pub use secrets::{Folders, KeyError, Secrets};
 pub use state::TrustState;

@@ -1,4 +1,4 @@
-//! Replaces the authority while the file system runs.
+//! Replaces the authority while the file system runs, also on the other masters (M13).
 //!
 //! 1. The master saves a new CA and secret. The previous CA still counts.
 //! 2. Each identity calls `renew`, saves a certificate for its recorded key, and reports that.
@@ -6,14 +6,29 @@
 //!
 //! Reports live in memory. A restarted master finds both CAs in its folder, and collects them again.
 
-use super::{group, init, secrets::current, state::TrustState, tokens::Tokens};
-use dfs_meta::identity::TrustChange;
+use super::{
+    init,
+    secrets::{TRANSFER_TIMEOUT, current},
+    state::TrustState,
+    tokens::Tokens,
+};
+use dfs_meta::{
+    identity::TrustChange,
+    tables::{rows::RenewalRow, txn::Rows},
+};
 use dfs_proto::{
     error::FsError,
     service::{Actor, IdentityState, RENEWAL_POLL, Renewal, RenewalStep, Unrenewed},
+    wire::within,
 };
-use dfs_trust::{Authority, Certificates, Credentials, Holding, IdentityId, Principal, Role};
-use std::time::Duration;
+use dfs_trust::{
+    Authority, Certificates, Credentials, Generation, Holding, IdentityId, KeyHash, Principal, Role,
+};
+use futures::future::join_all;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::{sleep, timeout};
 
 /// The longest wait for the reports of linked identities.
@@ -113,7 +128,7 @@ fn is_renewable(
 /// The identities that still depend on the previous CA.
 fn unrenewed(trust: &TrustState, authority: &Authority) -> Vec<Unrenewed> {
     let reports = trust.renewed.borrow().clone();
-    let (mut rows, masters) = (trust.identities(), group::other_masters(trust));
+    let (mut rows, masters) = (trust.identities(), other_masters(trust));
     // An admin identity that joined with a master is certified from that master's authority by `dfs`.
     let own = trust.secrets.keyring.principal().map(|own| own.id);
     let of_masters = rows
@@ -143,8 +158,7 @@ async fn await_reports(trust: &TrustState, authority: &Authority) {
     let mut reports = trust.renewed.subscribe();
     let is_linked = |one: &Unrenewed| {
         let identity = one.principal.id;
-        !one.external
-            && (trust.links(identity) > 0 || group::reported(trust).contains_key(&identity))
+        !one.external && (trust.links(identity) > 0 || reported(trust).contains_key(&identity))
     };
     let reported = async {
         while unrenewed(trust, authority).iter().any(is_linked) {
@@ -164,7 +178,7 @@ async fn begin(
     stolen: bool,
 ) -> Result<(), FsError> {
     let own = own_credentials(trust);
-    let (own_id, others) = (own.principal().id, group::other_masters(trust));
+    let (own_id, others) = (own.principal().id, other_masters(trust));
     let mut gone: Vec<_> = trust.identities().iter().map(|(id, _)| *id).collect();
     gone.retain(|id| is_master(trust, *id) && trust.is_valid(*id) && !others.contains(id));
     if stolen {
@@ -177,7 +191,7 @@ async fn begin(
                 .change_trust(actor.clone(), TrustChange::Revoke(gone))
                 .await?;
         }
-        group::offer(trust, &next).await?;
+        offer(trust, &next).await?;
         init::record_authority(trust, &next).await?;
         trust.secrets.follow(&trust.host).await?;
     } else {
@@ -201,7 +215,7 @@ async fn finish(
 ) -> Result<(), FsError> {
     let detail = format!("the previous authority has ended; identities left behind: {left}");
     if trust.host.group.is_shared() {
-        group::require_switched(trust, authority)?;
+        require_switched(trust, authority)?;
         let change = TrustChange::EndPrevious(authority.key_hash(), detail);
         trust.change_trust(actor, change).await?;
         return trust.secrets.follow(&trust.host).await;
@@ -221,7 +235,7 @@ pub(crate) async fn note_masters(trust: &TrustState) -> Result<(), FsError> {
         return Ok(());
     };
     let is_news = trust.renewed.send_if_modified(|reports| {
-        let reported = group::reported(trust).into_iter();
+        let reported = reported(trust).into_iter();
         let reported = reported.filter_map(|(identity, ca)| Some((identity, ca?)));
         reported
             .filter(|(identity, ca)| reports.insert(*identity, *ca) != Some(*ca))
@@ -237,12 +251,12 @@ pub(crate) async fn note_masters(trust: &TrustState) -> Result<(), FsError> {
 
 /// Completes the renewal that an earlier leader began when it revoked a master.
 pub(crate) async fn complete_forced(trust: &TrustState) -> Result<(), FsError> {
-    if group::distrusted(trust)?.is_none() {
+    if distrusted(trust)?.is_none() {
         return Ok(());
     }
     // The renewal waits only for linked identities.
     sleep(REPORTS_TIMEOUT).await;
-    let step = match group::distrusted(trust)? {
+    let step = match distrusted(trust)? {
         None => return Ok(()),
         Some(key) if key == trust.require_authority()?.key_hash() => RenewalStep::Force,
         Some(_) => RenewalStep::Finish,
@@ -259,4 +273,82 @@ fn own_credentials(trust: &TrustState) -> Credentials {
 pub(crate) fn is_master(trust: &TrustState, identity: IdentityId) -> bool {
     let row = trust.identity(identity);
     row.is_some_and(|row| row.role == Role::Master)
+}
+
+/// The identities of the other members, and of the spares that answer.
+fn other_masters(trust: &TrustState) -> BTreeSet<IdentityId> {
+    let group = &trust.host.group;
+    let members = group
+        .membership()
+        .members
+        .into_values()
+        .map(|record| record.identity);
+    let all = members.chain(group.peers.answering(|state| state.record.identity));
+    let own = trust.secrets.keyring.principal().map(|own| own.id);
+    all.flatten()
+        .filter(|identity| Some(*identity) != own)
+        .collect()
+}
+
+/// The CA of each master that answers.
+pub(super) fn reported(trust: &TrustState) -> BTreeMap<IdentityId, Option<Generation>> {
+    let peers = &trust.host.group.peers;
+    let reports = peers.answering(|state| Some((state.record.identity?, state.authority)));
+    reports.into_iter().flatten().collect()
+}
+
+fn require_majority(trust: &TrustState, others: Vec<u32>) -> Result<(), FsError> {
+    let membership = trust.host.group.membership();
+    let voters = others.iter().filter(|id| membership.voters.contains(id));
+    match voters.count() + 1 >= membership.majority() {
+        true => Ok(()),
+        false => Err(FsError::Unavailable(
+            "too few masters have the new authority; see `dfs status`, and repeat the command"
+                .to_owned(),
+        )),
+    }
+}
+
+/// Stores the next authority on a majority of the masters, and on no revoked one (T9).
+pub(super) async fn offer(trust: &TrustState, next: &Authority) -> Result<(), FsError> {
+    trust.secrets.store_offer(next)?;
+    let (peers, membership) = (&trust.host.group.peers, trust.host.group.membership());
+    let others = membership
+        .members
+        .iter()
+        .filter(|(id, _)| **id != peers.member)
+        .filter(|(_, record)| record.identity.is_none_or(|id| trust.is_valid(id)));
+    let offers = others.map(|(id, record)| async move {
+        let link = peers
+            .link(&peers.address(*id, &record.address))
+            .await
+            .ok()?;
+        let stored = link
+            .offer_authority(within(TRANSFER_TIMEOUT), next.export())
+            .await;
+        stored.ok()?.ok().map(|()| *id)
+    });
+    require_majority(
+        trust,
+        join_all(offers).await.into_iter().flatten().collect(),
+    )
+}
+
+/// Fails unless a majority uses this authority. The others cannot connect once the previous CA ends.
+fn require_switched(trust: &TrustState, authority: &Authority) -> Result<(), FsError> {
+    let (peers, wanted) = (&trust.host.group.peers, Some(authority.generation()));
+    let switched = peers.answering(|state| (state.authority == wanted).then_some(state.member));
+    require_majority(trust, switched.into_iter().flatten().collect())
+}
+
+/// Logs that the CA must be replaced, so that a later leader completes the renewal.
+pub(crate) async fn distrust(trust: &TrustState, actor: Actor) -> Result<(), FsError> {
+    let key = trust.require_authority()?.key_hash();
+    trust.change_trust(actor, TrustChange::Distrust(key)).await
+}
+
+/// The CA of [`distrust`], until it has ended.
+fn distrusted(trust: &TrustState) -> Result<Option<KeyHash>, FsError> {
+    let row = trust.reader.view_tables().row::<RenewalRow>(())?;
+    Ok(row.and_then(|row| row.distrusted))
 }

@@ -1,6 +1,6 @@
 //! Describes the volumes, and finds those that are full or have lost instants.
 
-use super::ownership::sessions_of;
+use super::sessions_of;
 use crate::{leader::Leader, leader_base::paths};
 use bytes::Bytes;
 use dfs_host::report::{Problem, printable};

@@ -4,10 +4,7 @@
 use crate::kit::{self, SOON, name};
 use dfs_host::clock::ManualClock;
 use dfs_master::{
-    leader::{
-        Leader,
-        ticks::{Failed, Ticks},
-    },
+    leader::{Failed, Leader, Ticks},
     service::{AdminService, ControlService, MasterService},
 };
 use dfs_meta::{

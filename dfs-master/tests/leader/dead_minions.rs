@@ -2,10 +2,7 @@
 
 use crate::kit::{SOON, World, heartbeat, make, register};
 use dfs_master::{
-    leader::{
-        Leader,
-        ticks::{Failed, Ticks},
-    },
+    leader::{Failed, Leader, Ticks},
     service::{AdminService, ControlService},
 };
 use dfs_meta::{

@@ -3,8 +3,7 @@
 //! The rules must therefore hold whatever the earlier changes do. A batch stays within one quota for
 //! each change, and a squashed client's batch involves neither root's user nor its group.
 
-use super::bounds::Bounds;
-use super::squash::Need;
+use super::bounds::{Bounds, Need};
 use dfs_meta::{
     quota::account,
     tables::{
@@ -15,12 +14,9 @@ use dfs_meta::{
 use dfs_proto::{
     change::{Change, CommitBytes, Make, Ticket},
     error::FsError,
-    id::InodeId,
-    session::batch::{Deferred, LEASED_IDS_MAX},
-};
-use dfs_proto::{
-    id::SessionId,
+    id::{InodeId, SessionId},
     session::{
+        batch::{Deferred, LEASED_IDS_MAX},
         late::{Late, Step},
         redo::Redo,
     },

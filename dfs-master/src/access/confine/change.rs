@@ -3,10 +3,7 @@
 //! Blocks need no check here. The applier accepts only a session's own blocks, and answers for a
 //! foreign block as for a missing one (D6).
 
-use super::{
-    bounds::Bounds,
-    squash::{self, Need},
-};
+use super::bounds::{self, Bounds, Need};
 use dfs_proto::{
     attr::{FileKind, SetAttr, SetTime},
     change::{Caller, Change, Make, RenameMode},
@@ -44,7 +41,7 @@ impl Bounds<'_> {
             Change::SetAttr { inode, set } => self.setattr(inode, set),
             Change::SetXattr { inode, name, .. } => {
                 self.admit(inode, Need::to_set(name))?;
-                self.check_privilege(squash::is_privileged(name))
+                self.check_privilege(bounds::is_privileged(name))
             }
             Change::RemoveXattr { inode, name } => {
                 self.admit(inode, Need::to_set(name))?;
@@ -108,11 +105,11 @@ impl Bounds<'_> {
     ) -> Result<(), FsError> {
         self.admit(parent, Need::Write)?;
         if self.rights.squash {
-            squash::id(&mut caller.uid);
-            squash::id(&mut caller.gid);
+            bounds::id(&mut caller.uid);
+            bounds::id(&mut caller.gid);
             if *kind != Make::Directory {
                 // The file may inherit the directory's group.
-                squash::file_mode(mode, self.row(*parent)?.gid);
+                bounds::file_mode(mode, self.row(*parent)?.gid);
             }
         }
         // Any user may create device 0, the whiteout of overlayfs.
@@ -147,9 +144,9 @@ impl Bounds<'_> {
             entry => entry?.answer,
         };
         if moves && entry.kind == FileKind::Directory {
-            squash::check(&entry, Need::Write)?;
+            bounds::check(&entry, Need::Write)?;
         }
-        squash::check_removal(&self.row(*parent)?.attr(*parent), &entry)
+        bounds::check_removal(&self.row(*parent)?.attr(*parent), &entry)
     }
 
     fn setattr(self, inode: &mut InodeId, set: &mut SetAttr) -> Result<(), FsError> {
@@ -160,10 +157,10 @@ impl Bounds<'_> {
             || is_explicit(set.mtime);
         self.admit(inode, if owner_only { Need::Own } else { Need::Write })?;
         if self.rights.squash {
-            set.uid.iter_mut().chain(&mut set.gid).for_each(squash::id);
+            set.uid.iter_mut().chain(&mut set.gid).for_each(bounds::id);
             let row = self.row(*inode)?;
             if let Some(mode) = set.mode.as_mut().filter(|_| !row.is_directory()) {
-                squash::file_mode(mode, set.gid.unwrap_or(row.gid));
+                bounds::file_mode(mode, set.gid.unwrap_or(row.gid));
             }
         }
         Ok(())

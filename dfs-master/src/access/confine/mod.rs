@@ -6,14 +6,11 @@
 //! The client knows the subtree's directory as the root inode, as after chroot(2). Requests and
 //! replies are translated here, so clients need no option and cannot name a directory above.
 
-mod admin;
 mod batch;
 mod bounds;
 mod change;
 mod reply;
 mod request;
-mod squash;
 
-pub(super) use admin::admit as admit_admin;
-pub(crate) use admin::is_strictly_below;
-pub(super) use request::admit as admit_master;
+pub(crate) use request::is_strictly_below;
+pub(super) use request::{admit as admit_master, admit_admin};

@@ -1,6 +1,6 @@
 //! Translates the master's replies and events for a limited client, and removes foreign facts.
 
-use super::{bounds::Bounds, squash::Need};
+use super::bounds::{Bounds, Need};
 use dfs_proto::{
     attr::{Attr, FileKind},
     change::{Changed, Logged},

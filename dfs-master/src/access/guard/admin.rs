@@ -1,7 +1,9 @@
 //! Guards the services of the `dfs` command: administration, trust and joining.
 
-use super::Guard;
-use super::{link::Guarded, table::Call};
+use super::{
+    Guard,
+    link::{Call, Guarded},
+};
 use crate::{
     access::{
         calls::{JoinService, TrustService},
@@ -12,11 +14,14 @@ use crate::{
     volumes,
 };
 use dfs_host::admin_calls;
-use dfs_proto::service::{
-    Admin, AdminRequest, AdminResponse, Clearance, Join, JoinRequest, JoinResponse, Trust,
-    TrustRequest, TrustResponse,
+use dfs_proto::{
+    error::FsError,
+    id::InodeId,
+    service::{
+        Admin, AdminRequest, AdminResponse, Clearance, Join, JoinRequest, JoinResponse, Trust,
+        TrustRequest, TrustResponse,
+    },
 };
-use dfs_proto::{error::FsError, id::InodeId};
 use dfs_trust::Role;
 use std::time::Duration;
 use tarpc::{ServerError, context::Context, server::Serve};

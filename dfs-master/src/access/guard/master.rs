@@ -1,9 +1,6 @@
 //! Guards the clients' service: a session belongs to the identity that opened it (T3).
 
-use super::{
-    link::{Guard, Guarded},
-    table::Call,
-};
+use super::link::{Call, Guard, Guarded};
 use crate::{
     access::{confine, counted},
     repair::losses,

@@ -164,9 +164,10 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::rebuild;
     use crate::raft::{
         log::Stored,
-        shipping::{Copied, place_segment, rebuild},
+        shipping::{Copied, place_segment},
         types::position,
     };
     use dfs_host::disk::{Disk, SimulatedDisk};

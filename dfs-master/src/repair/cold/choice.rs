@@ -3,13 +3,15 @@
 use super::{
     placement_inputs::PlacementInputs,
     plan::Step,
-    room::{self, Claim},
+    shape::{self, Claim},
     state::{Census, Reason},
 };
-use crate::paged;
-use crate::repair::{
-    replica_plan::RepairMinion,
-    state::{PAGE, Repair},
+use crate::{
+    paged,
+    repair::{
+        replica_plan::RepairMinion,
+        state::{PAGE, Repair},
+    },
 };
 use dfs_meta::{
     cold::{self, ColdChange, Form, Walk},
@@ -105,7 +107,7 @@ impl PlacementInputs<'_> {
     pub(crate) fn spares_room(&self, minion: MinionId, form: &Form) -> bool {
         let one = self.minions.iter().find(|one| one.minion == minion);
         !self.is_short
-            && one.is_some_and(|one| room::spares(one, form.row.sealed().unwrap_or(0).into()))
+            && one.is_some_and(|one| shape::spares(one, form.row.sealed().unwrap_or(0).into()))
     }
 
     /// Whether a silence has lasted so many repair delays, or the set of live minions has.

@@ -5,7 +5,7 @@
 use super::{
     choice::{FILLS, Wish},
     placement_inputs::PlacementInputs,
-    room::{Claim, Relief},
+    shape::{Claim, Relief},
     state::{Conversion, Reason, Stage},
 };
 use crate::repair::state::Repair;

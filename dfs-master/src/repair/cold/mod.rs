@@ -1,21 +1,17 @@
 //! Cold data: chooses blocks, converts them to stripes and back, and keeps the stripes whole.
 //!
-//! `shape`, `room` and `plan` are pure. `placement_inputs` gives them one tick's view of the cluster, `upkeep`
-//! acts on stripes, and `choice` and `convert` create them. docs/internals/cold.md has the rules.
+//! `shape` and `plan` are pure. `placement_inputs` gives them one tick's view of the cluster, `upkeep` acts
+//! on stripes, and `choice` and `convert` create them. docs/internals/cold.md has the rules.
 
 mod choice;
 mod convert;
-mod pace;
 mod placement_inputs;
 mod plan;
 #[cfg(test)]
 mod plan_tests;
-pub(super) mod reports;
 pub(crate) mod requests;
-mod room;
 mod shape;
 pub(super) mod state;
-pub(crate) mod status;
 pub(super) mod upkeep;
 
 pub(crate) use choice::{Choice, NOTICE};

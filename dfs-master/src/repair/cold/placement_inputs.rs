@@ -2,8 +2,7 @@
 
 use super::{
     plan::Health,
-    room::{Claim, MARGIN_BYTES},
-    shape::Tolerance,
+    shape::{Claim, MARGIN_BYTES, Tolerance},
 };
 use crate::{
     folder,

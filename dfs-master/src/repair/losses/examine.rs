@@ -1,4 +1,5 @@
-//! Asks the minions of one block which of its referenced bytes they can deliver.
+//! Asks the minions of one block which of its referenced bytes they can deliver. A read fails only once each
+//! has refused.
 
 use crate::{
     repair::{
@@ -10,12 +11,13 @@ use crate::{
 use dfs_meta::{
     blocks::{space::live_ranges, uses::uses},
     cold::{Form, form},
-    reader::{BlockState, ReplicaHealth},
+    reader::{BlockRow, BlockState, ReplicaHealth},
 };
 use dfs_proto::{
     error::{BlockError, FsError},
     id::{BlockId, MinionId},
     service::{GAPS_PER_QUESTION_MAX, MinionClient},
+    view::Layout,
     wire::{Pool, PoolSettings, within},
 };
 use std::{
@@ -305,6 +307,38 @@ fn split(ranges: &[Range], grain: u32) -> Vec<Range> {
         }
     }
     parts
+}
+
+/// Omits the removed minions, which never answer. After a recovery, adds those that may have got a block.
+pub(crate) fn set_awaited(repair: &Repair, layout: &mut Layout) {
+    for place in &mut layout.blocks {
+        let unreported = repair.unreported(place.block);
+        // The live minions would refuse most reads, so they are only the last resort.
+        let asks_all = repair.may_have_moved(place.block) && lacks_copy(repair, place.block);
+        let roster = repair.minions.roster.lock();
+        place
+            .replicas
+            .retain(|minion| roster.get(*minion).is_some());
+        for (minion, _) in roster.iter().filter(|_| asks_all || !unreported.is_empty()) {
+            let may_have = match roster.is_alive(minion) {
+                true => asks_all,
+                false => unreported.contains(&minion),
+            };
+            if may_have && !place.replicas.contains(&minion) {
+                place.replicas.push(minion);
+            }
+        }
+    }
+}
+
+fn lacks_copy(repair: &Repair, block: BlockId) -> bool {
+    let has_none = |row: BlockRow| row.stripe().is_none() && row.counting().count() == 0;
+    let is_doubted = repair.replicas.findings.lock().concern(block);
+    is_doubted
+        || repair
+            .reader
+            .block(block)
+            .is_ok_and(|row| row.is_some_and(has_none))
 }
 
 #[cfg(test)]

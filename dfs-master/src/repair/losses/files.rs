@@ -3,7 +3,7 @@
 use super::examine::Examiner;
 use crate::repair::{
     findings::{Finding, victims},
-    last_copies::NAMES_MAX,
+    retire::NAMES_MAX,
     state::Repair,
 };
 use bytes::Bytes;

@@ -6,11 +6,10 @@
 //! The leader therefore *examines* a doubtful block: it asks the minions for each referenced range.
 //! It then *salvages* the readable ranges by a compaction, so that only the lost files stay in the block.
 
-mod awaited;
 mod examine;
 mod files;
 mod salvage;
 
-pub(crate) use awaited::set_awaited;
+pub(crate) use examine::set_awaited;
 pub(crate) use files::lost_files;
 pub(crate) use salvage::review;

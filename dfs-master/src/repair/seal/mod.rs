@@ -1,5 +1,4 @@
 //! Seals blocks: `scan` finds them, and `steps` decides what each needs next.
 
-mod awaited;
 pub(super) mod scan;
 pub(super) mod steps;

@@ -1,16 +1,10 @@
 //! Scans the open blocks, and seals those whose writer is gone or that need other replicas.
 
-use super::{
-    awaited,
-    steps::{Settling, next},
-};
-use crate::paged;
+use super::steps::{self, Settling, next};
 use crate::{
     minions::Candidate,
-    repair::{
-        replicas::Unsettled,
-        state::{PAGE, Repair, STEPS_MAX},
-    },
+    paged,
+    repair::state::{PAGE, Repair, STEPS_MAX, Unsettled},
     space::needs_seal,
 };
 use dfs_meta::{
@@ -287,7 +281,7 @@ async fn take(repair: &Repair, block: BlockId, step: Settling) -> Result<(), FsE
                 jobs.orders.issue(minion, block, task.clone());
             }
         }
-        Settling::Seal { measured, .. } if awaited::may_be_longer(repair, block, &measured)? => {}
+        Settling::Seal { measured, .. } if steps::may_be_longer(repair, block, &measured)? => {}
         Settling::Seal { measured, waited } => {
             let used = paged::query(&repair.reader, move |reader| final_end(reader, block)).await?;
             let outcome = repair

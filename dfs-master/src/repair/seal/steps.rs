@@ -1,17 +1,19 @@
-//! Drives blocks to a sealed state on all replicas.
+//! Drives blocks to a sealed state on all replicas, once no silent minion may hold a longer one.
 //!
 //! If a block's writer is gone, the master measures the replicas and derives the sealed length from
 //! them.
 
+use crate::repair::state::Repair;
 use dfs_meta::{
     command::Measured,
     reader::{BlockRow, BlockState, ReplicaHealth},
 };
 use dfs_proto::{
-    id::MinionId,
+    error::FsError,
+    id::{BlockId, MinionId},
     minion::{Liveness, Task},
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 /// The next step towards a settled block.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -101,6 +103,35 @@ fn seal(row: &BlockRow, lengths: &BTreeMap<MinionId, Option<u32>>) -> Settling {
             waited: true,
         },
     }
+}
+
+/// Maximum wait for such a minion. The extra bytes were never synced, and do not justify leaving
+/// the block under-replicated forever.
+const AWAITED: Duration = Duration::from_secs(3600);
+
+/// Whether files reference bytes beyond the measured lengths, and a silent minion may hold them.
+/// The block is not truncated while that minion is registered and may return.
+pub(super) fn may_be_longer(
+    repair: &Repair,
+    block: BlockId,
+    measured: &[Measured],
+) -> Result<bool, FsError> {
+    let longest = measured.iter().map(|one| one.length).max();
+    if longest.unwrap_or(0) >= repair.reader.named_end(block)? {
+        return Ok(false);
+    }
+    let (row, now) = (repair.reader.block(block)?, repair.now());
+    let roster = repair.minions.roster.lock();
+    let answered = |minion| measured.iter().any(|one| one.minion == minion);
+    let mut counting = row.iter().flat_map(BlockRow::counting);
+    let is_awaited = counting.any(|(minion, _)| {
+        let member = roster.get(*minion).filter(|_| !answered(*minion));
+        member.is_some_and(|member| now < member.heard + AWAITED)
+    });
+    // The tables may come from a backup, so other minions may hold replicas made since.
+    let mut others = roster.iter();
+    let may_report = others.any(|(_, one)| one.report_wanted && one.liveness != Liveness::Dead);
+    Ok(is_awaited || may_report || repair.replicas.is_spared(block))
 }
 
 #[cfg(test)]

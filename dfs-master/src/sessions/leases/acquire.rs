@@ -1,6 +1,10 @@
-//! The rules by which an acquisition gets leases. It takes nothing that another session is using.
+//! The leases that take nothing from another session: those of an acquisition, and those on only the
+//! permissions of a directory.
+//!
+//! A change of a directory's entries spares the holder of its permissions. For all other changes, and for
+//! write leases, it counts as a reader (L1).
 
-use super::{Leases, NO_SESSION, ReadLease};
+use super::{AffectedInode, Begun, Leases, NO_SESSION, ReadLease};
 use dfs_proto::id::{InodeId, SessionId};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -99,5 +103,59 @@ impl Leases {
     ) -> Option<u64> {
         let is_free = self.held(inode)?.pins == 1 && self.is_calm(session, inode, now);
         is_free.then(|| self.claim_or_keep(session, inode))?
+    }
+}
+
+impl Leases {
+    /// Leases a directory's permissions, unless they may be changing. The caller must prevent the rows
+    /// from changing meanwhile.
+    pub fn grant_permissions(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
+        let held = self.held(inode);
+        let is_granted = held.is_none_or(|held| held.alterations == 0 && held.writer.is_none())
+            && self.permitted.has_room(session);
+        if is_granted {
+            self.permitted.hold(inode, session, now);
+        }
+        is_granted
+    }
+
+    /// The sessions that hold any lease on an inode.
+    pub fn holders(&self, inode: InodeId) -> Vec<SessionId> {
+        let mut all = self.whole_holders(inode);
+        for (one, _) in self.permitted.of(inode) {
+            if !all.contains(&one) {
+                all.push(one);
+            }
+        }
+        all
+    }
+
+    /// Ends the read leases of both kinds that `ends` selects by their session and last grant.
+    pub(super) fn release(&mut self, inode: InodeId, ends: impl Fn(SessionId, Duration) -> bool) {
+        self.readers.release(inode, &ends);
+        self.permitted.release(inode, &ends);
+    }
+
+    /// Marks and returns the directories whose permissions a change may alter.
+    pub(super) fn begin_alterations(&mut self, affected: &[AffectedInode]) -> Vec<InodeId> {
+        let altered = affected
+            .iter()
+            .filter(|one| one.directory && !one.only_names);
+        let altered = Vec::from_iter(altered.map(|one| one.inode));
+        for inode in &altered {
+            self.shard(*inode).entry(*inode).or_default().alterations += 1;
+        }
+        altered
+    }
+
+    /// Removes those marks, and ends the recalled leases.
+    pub(super) fn end_alterations(&mut self, begun: &Begun) {
+        for inode in &begun.altered {
+            self.edit(*inode, |held| held.alterations -= 1);
+            self.permitted.release(*inode, |holder, _| {
+                let mut recalls = begun.recalls.iter();
+                recalls.any(|(one, recall)| (*one, recall.inode) == (holder, *inode))
+            });
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The secrets in replies to a minion: its block keys, and capabilities for its orders.
 
-use super::signer::{Permit, Signer};
+use super::{Permit, Signer};
 use crate::trust::state::TrustState;
 use dfs_proto::{
     id::MinionId,

@@ -4,7 +4,7 @@ use super::{
     SOON, World, a_writer_and_another, change, is_done, is_open, make, open, poll, service_of, size,
 };
 use dfs_master::{
-    leader::ticks::{Failed, Ticks},
+    leader::{Failed, Ticks},
     service::MasterService,
 };
 use dfs_meta::tables::{rows::UpkeepRow, txn::Rows};

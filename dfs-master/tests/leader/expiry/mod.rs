@@ -8,10 +8,7 @@ use crate::kit::{SOON, World, change, make, name, open, service_of};
 use dfs_host::disk::{Crash, Disk, Fault};
 use dfs_master::{
     config::SyncMode,
-    leader::{
-        Leader,
-        ticks::{Failed, Ticks},
-    },
+    leader::{Failed, Leader, Ticks},
     service::{AdminService, MasterService},
 };
 use dfs_proto::{

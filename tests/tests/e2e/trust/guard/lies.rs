@@ -4,7 +4,7 @@
 use super::fake::{FakeMinion, disk, registration};
 use crate::trust::world::{PATIENCE, World, read, soon, until, write};
 use bytes::Bytes;
-use dfs_master::leader::ticks::Ticks;
+use dfs_master::leader::Ticks;
 use dfs_meta::{
     command::{Act, Measured, ReplicaNews},
     reader::ReplicaHealth,

@@ -1,25 +1,37 @@
-//! Serves the calls that move a volume between mounts.
+//! Volumes: gives each to one mount at a time, and fences its former owners.
+//!
+//! The applier refuses changes by itself (`volumes` in dfs-meta). The leader adds the decisions that need
+//! a clock, and the checks of calls that are not logged.
 //!
 //! One log entry changes the owner and fences the former one (V6). All waits around it only spare work:
 //! they decide whether a claim is refused, and let an owner that answers commit its writes.
 
-use crate::{leader::Leader, leader_base::paths};
+mod status;
+
+use crate::{leader::Leader, leader_base::paths, trust::Access};
 use dfs_meta::{
     command::{Act, Claim, VolumeChange},
     tables::{
-        rows::{Holder, VolumeRow},
+        rows::{Holder, InodeRow, VolumeRow},
         txn::{Rows, View},
     },
-    volumes::{fence, rows},
+    volumes::{
+        fence::{self, Need},
+        rows,
+    },
 };
 use dfs_proto::{
     change::Logged,
     error::FsError,
     id::{InodeId, SessionId},
+    service::{AdminRequest, MasterRequest},
     volume::{Force, Standing, TENURES_MAX, Tenure, VolumeCall},
+    wire::Caller,
 };
 use futures::future::join_all;
 use std::ops::ControlFlow;
+
+pub(crate) use status::{describe, findings};
 
 /// Serves a call. Not cancellation-safe.
 pub(crate) async fn serve(
@@ -92,7 +104,7 @@ async fn define(leader: &Leader, volume: InodeId, is_shared: Option<bool>) -> Re
 }
 
 /// The open sessions that stand for an owner.
-pub(super) fn sessions_of(leader: &Leader, owner: &Holder) -> Result<Vec<SessionId>, FsError> {
+fn sessions_of(leader: &Leader, owner: &Holder) -> Result<Vec<SessionId>, FsError> {
     if leader.sessions.table.lock().is_open(owner.session) {
         return Ok(vec![owner.session]);
     }
@@ -160,4 +172,76 @@ async fn claim(
     // An owner that answers has dropped its caches afterwards. A silent one no longer uses them.
     any_answers(leader, &lapsing, volume).await;
     sessions.share_quota(session, volume).await
+}
+
+/// Refuses the queries of a former owner, and the write leases of all but the owner.
+///
+/// A takeover may follow this check. Its lapse then withholds the reply, or voids its lease (W8).
+/// The calls about many inodes omit those of a lost volume themselves.
+pub(crate) fn admit(
+    leader: &Leader,
+    session: SessionId,
+    request: &MasterRequest,
+) -> Result<(), FsError> {
+    use MasterRequest as Call;
+    let view = || leader.reader.view_tables();
+    let (inode, need) = match request {
+        Call::Claim { inode, .. } => (inode, Need::Write),
+        // A former owner still lists its volumes, and compares them with its binds.
+        Call::Getattr { inode, .. }
+        | Call::Permissions { inode, .. }
+        | Call::Getxattr { inode, .. }
+            if view().has::<VolumeRow>(*inode)? =>
+        {
+            return Ok(());
+        }
+        Call::Lookup { parent: inode, .. }
+        | Call::Getattr { inode, .. }
+        | Call::Permissions { inode, .. }
+        | Call::Getxattr { inode, .. }
+        | Call::Listxattr { inode, .. }
+        | Call::View { inode, .. }
+        | Call::Locate { inode, .. }
+        | Call::Unsynced { inode, .. }
+        | Call::Readdir { inode, .. }
+        | Call::Readlink { inode, .. }
+        | Call::TestLock { inode, .. }
+        | Call::AwaitLock { inode, .. } => (inode, Need::Read),
+        _ => return Ok(()),
+    };
+    fence::check(&view(), session, *inode, need)
+}
+
+/// Refuses an undo or a clone into a volume that another machine owns.
+pub(crate) fn admit_undo(
+    leader: &Leader,
+    access: &Access,
+    request: &AdminRequest,
+) -> Result<(), FsError> {
+    let directory = match request {
+        AdminRequest::UndoAs {
+            request,
+            is_dry: false,
+            ..
+        } => request.subject.directory,
+        AdminRequest::CloneTree { to, .. } => *to,
+        _ => return Ok(()),
+    };
+    let machine_of = |identity| Some(leader.trust.identity(identity)?.machine);
+    let machine = match *access.caller() {
+        Caller::Certified { principal, .. } => machine_of(principal.id),
+        Caller::Local { .. } => Some(leader.host.name.clone()),
+        Caller::Open | Caller::Anonymous => None,
+    };
+    let view = leader.reader.view_tables();
+    let quota = view.row::<InodeRow>(directory)?.and_then(|row| row.quota);
+    for (_, row) in rows::above(&view, quota)? {
+        if let Some(owner) = row.owner()
+            && machine.as_ref() != Some(&owner.host)
+            && (machine.is_none() || machine != owner.identity.and_then(machine_of))
+        {
+            return Err(fence::owned(&row.name, owner));
+        }
+    }
+    Ok(())
 }

@@ -1,16 +1,98 @@
-//! Capabilities for clients and administrators: in layouts, for new blocks, and for inspection.
+//! Issues capabilities as replies and orders leave the master (T4), and advances the number of their key
+//! every hour (T7).
+//!
+//! The log, the reply cache and the order queue hold none. They thus contain no secret, and a
+//! repeated reply or order always gets the current key.
+//!
+//! Minions accept the previous number too, so a capability lasts between one and two hours.
 
-use super::signer::{Permit, Signer};
+mod minions;
+
 use crate::trust::{access::Access, state::TrustState};
+use dfs_meta::command::Act;
 use dfs_proto::{
     block::{BlockPlace, Capability},
     change::Changed,
+    error::FsError,
     extent::Extent,
     id::{BlockId, MinionId, SessionId},
     service::{MasterResponse as Reply, PastAnswer, Rights},
     view::{Content, Layout},
 };
-use std::{collections::BTreeMap, ops::Range};
+use dfs_trust::{Authority, BlockKey, BlockKeys, IdentityId, Right, Terms};
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+pub(crate) use minions::equip;
+
+/// The access that a capability grants.
+enum Permit {
+    /// Read these ranges, or the whole block.
+    Read(Option<Vec<Range<u32>>>),
+    /// Append in this session, sync, and read back.
+    Write(SessionId),
+    /// List and verify replicas.
+    Inspect,
+}
+
+/// Signs for one identity with the current key number.
+struct Signer<'a> {
+    trust: &'a TrustState,
+    authority: Arc<Authority>,
+    key_number: u64,
+    holder: IdentityId,
+    keys: BTreeMap<MinionId, BlockKey>,
+}
+
+impl Signer<'_> {
+    /// Returns a signer, or `None` if the master has no authority.
+    pub(crate) fn new(trust: &TrustState, holder: IdentityId) -> Option<Signer<'_>> {
+        Some(Signer {
+            trust,
+            authority: trust.authority()?,
+            key_number: trust.key_number(),
+            holder,
+            keys: BTreeMap::new(),
+        })
+    }
+
+    /// The holder's keys, if it is a minion.
+    fn block_keys(&self) -> BlockKeys {
+        self.authority.block_keys(self.holder, self.key_number)
+    }
+
+    /// Signs a capability for these minions. For a write, they must be in chain order.
+    fn sign(&mut self, permit: Permit, block: BlockId, minions: &[MinionId]) -> Capability {
+        let (right, session, ranges) = match permit {
+            Permit::Read(ranges) => (Right::Read, 0, ranges),
+            Permit::Write(session) => (Right::Write, session.0, None),
+            Permit::Inspect => (Right::Inspect, 0, None),
+        };
+        let key_number = self.key_number;
+        let terms = Terms {
+            right,
+            key_number,
+            identity: self.holder,
+            session,
+            ranges,
+        };
+        for minion in minions {
+            self.keys.entry(*minion).or_insert_with(|| {
+                let owner = self.trust.owners.of_minion(*minion);
+                self.authority
+                    .block_key(owner.unwrap_or(Capability::UNIDENTIFIED), key_number)
+            });
+        }
+        let keys = minions.iter().map(|minion| &self.keys[minion]);
+        let signed =
+            dfs_trust::Capability::sign(terms, self.trust.host.filesystem.0, block.0, keys);
+        Capability(signed.to_bytes().into())
+    }
+}
 
 /// Maximum replicas in a signed layout. Each adds up to 80 bytes to a message of at most 2 MiB. The
 /// usual 512 extents always fit.
@@ -167,6 +249,34 @@ fn ranges(extents: &[Extent]) -> BTreeMap<BlockId, Vec<Range<u32>>> {
         }
     }
     all
+}
+
+/// How long one key number signs capabilities.
+const PERIOD: Duration = Duration::from_secs(3600);
+
+impl TrustState {
+    /// Rotates the keys of a secured file system if they are due. The timer outlives a leadership.
+    pub(crate) async fn rotate_if_due(&self, now: Duration) -> Result<(), FsError> {
+        let since = self.secrets.key_number_since(self.key_number(), now);
+        if self.is_secured() && now >= since + PERIOD {
+            self.rotate_block_keys(1).await?;
+            self.secrets.key_number_since(self.key_number(), now);
+        }
+        Ok(())
+    }
+
+    /// The number of the block keys that sign capabilities now.
+    pub fn key_number(&self) -> u64 {
+        self.key_number.load(Ordering::Relaxed)
+    }
+
+    /// Advances the block keys. Two steps expire all capabilities with each minion's next heartbeat.
+    pub async fn rotate_block_keys(&self, steps: u64) -> Result<(), FsError> {
+        self.act(Act::RotateKeys { steps }).await?;
+        self.key_number
+            .fetch_max(self.reader.key_number()?, Ordering::Relaxed);
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,14 @@
-//! Opens the chosen inodes in one log entry, and then leases those that are still free.
+//! Leases many inodes at once: those that `walk` chooses for an acquisition, or a session's open files after
+//! a failover.
 //!
 //! The open rows let the next leader restore the write leases. An acquisition fences no session.
 //! A preview only leases for reading, and logs nothing.
+//!
+//! Other calls grant an inherited session nothing before it has invalidated its caches. A change could
+//! then pass between its acknowledgement and its next lease.
 
-use super::walk::{self, CONTENT_BYTES_MAX, Chosen, RESUME_AFTER};
+mod walk;
+
 use crate::{leader::Leader, leader_base::unexpected};
 use dfs_meta::{
     blocks::extents,
@@ -17,17 +22,19 @@ use dfs_meta::{
         rows::{InodeRow, OpenRow},
         txn::{Rows, View},
     },
+    volumes::fence::{self, Need},
 };
 use dfs_proto::{
-    attr::FileKind,
+    attr::{Attr, FileKind},
     change::{Changed, Logged, Ticket},
     error::FsError,
     extent::FileRange,
     id::{InodeId, SessionId},
-    session::acquire::{ACQUIRED_MAX, Acquired, Acquisition, Intent},
+    session::acquire::{ACQUIRED_MAX, Acquired, Acquisition, Intent, REVALIDATED_MAX},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use walk::{CONTENT_BYTES_MAX, Chosen, RESUME_AFTER};
 
 /// The fewest retained inodes that are worth a recall. Fewer are often files that programs have open.
 const RETAINED_MIN: usize = 8;
@@ -188,7 +195,7 @@ impl Leader {
         Ok(row.is_some_and(|row| row.kind == FileKind::File && row.opens > own))
     }
 
-    pub(in crate::service) fn may_acquire(
+    pub(super) fn may_acquire(
         &self,
         session: SessionId,
         changes: bool,
@@ -309,4 +316,31 @@ impl Reply<'_> {
         }
         Ok(())
     }
+}
+
+impl Leader {
+    pub(crate) fn revalidate(
+        &self,
+        session: SessionId,
+        inodes: &[InodeId],
+    ) -> Result<Logged<Vec<Attr>>, FsError> {
+        let lease = |view: &View| {
+            let (mut files, now) = (existing(view, inodes)?, self.now());
+            files.retain(|attr| fence::check(view, session, attr.inode, Need::Read).is_ok());
+            files.retain(|attr| (self.sessions.leases.lock()).try_grant(session, attr.inode, now));
+            Ok(files)
+        };
+        // An inherited writer may have yet to commit, so the client must not cache these attributes.
+        self.reader.lent(lease, |_| false)
+    }
+}
+
+/// Returns the attributes of those `inodes` that exist.
+pub(super) fn existing(view: &View, inodes: &[InodeId]) -> Result<Vec<Attr>, FsError> {
+    let all = inodes
+        .iter()
+        .take(REVALIDATED_MAX)
+        .map(|inode| lookup::getattr(view, *inode));
+    all.filter(|attr| !matches!(attr, Err(FsError::Stale(_))))
+        .collect()
 }

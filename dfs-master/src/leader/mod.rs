@@ -1,7 +1,0 @@
-//! One leader: the state of all features, and the order of their periodic work.
-
-mod stalls;
-mod state;
-pub mod ticks;
-
-pub use state::{Leader, LeaderError};
