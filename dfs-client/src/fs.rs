@@ -1,22 +1,18 @@
 //! [`Dfs`], the client's entry point: its start and end, and attributes.
 
-mod activity;
 pub(crate) mod cache_grant;
-pub(crate) mod directory;
+mod cluster;
 pub(crate) mod handle;
 pub(crate) mod handover;
 mod lifecycle;
-mod listing;
+pub(crate) mod listing;
 pub(crate) mod locks;
 pub(crate) mod names;
 pub(crate) mod open;
 mod outage;
-mod past;
-mod programs;
 mod reset;
-mod stalled;
+pub(crate) mod stalled;
 pub(crate) mod succession;
-mod volumes;
 
 use crate::{
     cache::{DiskCache, relatime},

@@ -31,15 +31,14 @@ pub use file::{PastFile, Seek, Waiting};
 pub use fs::{
     Dfs,
     cache_grant::{CacheGrant, FoundAcl, Kept, absence},
-    directory::DirectoryHandle,
     handle::OpenFile,
     handover::Handover,
+    listing::DirectoryHandle,
     locks::Locked,
-    names::stalls::Naming,
     open::{OpenHow, Opened},
+    stalled::Naming,
     succession::{Resumed, Successor},
 };
-
 pub use link::{ActivitySource, Wait};
 pub use outbox::{SavedChanges, saved_changes};
 #[doc(hidden)]

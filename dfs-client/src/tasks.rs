@@ -5,10 +5,8 @@
 
 mod events;
 pub(crate) mod late;
-mod probes;
 mod redo;
 pub(crate) mod resume;
-mod revalidate;
 pub(crate) mod save;
 mod send;
 mod volumes;
@@ -19,11 +17,11 @@ use crate::{
     error::Error,
     file::{
         core::Core,
-        progress::traffic,
-        starved,
+        flush::traffic,
+        send::park,
         table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table, scan_interval},
     },
-    link::Session,
+    link::{Session, Tally},
 };
 use dfs_proto::{
     change::{ACCESSES_MAX, Change},
@@ -118,9 +116,9 @@ pub(crate) fn start(
     spawn(async move { redo::run(&c, &t).await }.boxed());
     spawn(sync(core.clone()).boxed());
     spawn(return_locks(table.clone()).boxed());
-    spawn(probes::seek_master(core.clone()).boxed());
-    spawn(probes::measure(core.clone()).boxed());
-    spawn(probes::visit(core.clone()).boxed());
+    spawn(seek_master(core.clone()).boxed());
+    spawn(measure(core.clone()).boxed());
+    spawn(visit(core.clone()).boxed());
     spawn(access(core.clone()).boxed());
     spawn(report(core.clone(), bad).boxed());
     spawn(return_space(core.clone()).boxed());
@@ -257,7 +255,7 @@ async fn age(core: Arc<Core>, table: Arc<Table>) {
     loop {
         let age = tokio::select! {
                     _ = tick.tick() => {
-        starved::park(&core, || table.all());
+        park(&core, || table.all());
         table.log_lasting_opens(&core);
         DIRTY_AGE
         }
@@ -382,5 +380,57 @@ async fn report(core: Arc<Core>, mut bad: mpsc::Receiver<BadReplica>) {
     while bad.recv_many(&mut replicas, 64).await > 0 {
         let bad = std::mem::take(&mut replicas);
         core.master.report_bad(bad).await;
+    }
+}
+
+/// Learns from the minions that a lone master was recovered elsewhere, or has a new address.
+async fn seek_master(core: Arc<Core>) {
+    for turn in (0..=u16::MAX).cycle() {
+        sleep(VISIT_INTERVAL).await;
+        if core.master.may_have_moved()
+            && let Some(address) = core
+                .minions
+                .ask_for_master(turn.into(), VISIT_INTERVAL)
+                .await
+        {
+            core.master.masters().hint(&address);
+        }
+    }
+}
+
+/// Pings ejected minions and logs the hedged-read counters.
+async fn visit(core: Arc<Core>) {
+    let mut tick = interval(VISIT_INTERVAL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tick.tick().await;
+        core.minions.visit().await;
+        if let Some(tally) = core.minions.news() {
+            let Tally {
+                reads,
+                hedged,
+                won,
+                passed,
+                trials,
+            } = tally;
+            tracing::debug!(
+                reads,
+                hedged,
+                won,
+                passed,
+                trials,
+                "reads of minions so far"
+            );
+        }
+    }
+}
+
+/// Measures the distances, and reports their changes.
+async fn measure(core: Arc<Core>) {
+    loop {
+        core.master.learn_epoch().await;
+        core.minions.measure(Duration::MAX).await;
+        core.master.report_distances(core.minions.far()).await;
+        sleep(VISIT_INTERVAL).await;
     }
 }

@@ -12,7 +12,9 @@ mod pages;
 pub(crate) use pages::Reopened;
 
 use super::{
-    accesses::Accesses, evicted::Evicted, names::Names, recalls::Recalls, reused::ReusedIds,
+    accesses::Accesses,
+    names::{Evicted, Names},
+    recalls::{Recalls, ReusedIds},
     shared_memory::SharedMemory,
 };
 use crate::{

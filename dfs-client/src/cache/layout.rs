@@ -3,7 +3,7 @@
 //! The map is valid for one data version. The owner drops it when another writer changes that
 //! version. Pure: no locks, no waiting.
 
-use super::tag::Tag;
+use super::disk::Tag;
 use dfs_proto::{
     attr::Attr,
     block::BlockPlace,

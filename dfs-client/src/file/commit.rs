@@ -2,7 +2,7 @@
 
 use super::{
     merge::Conflicts,
-    quota::is_quota,
+    send::is_quota,
     state::{Batch, Buffered, Committed, Content, File, Stage, State},
 };
 use crate::{

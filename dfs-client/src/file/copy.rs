@@ -1,6 +1,6 @@
 //! copy_file_range: clones extents where possible, and otherwise copies a minimum of data.
 
-use super::{load::Use, quota::ignore_quota_error, state::File};
+use super::{load::Use, send::ignore_quota_error, state::File};
 use crate::{error::Error, link::Reply, write::OTHERS_SYNC};
 use dfs_proto::{
     change::{Change, Changed},

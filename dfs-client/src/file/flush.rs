@@ -3,12 +3,16 @@
 //! Errors are recorded on the file and reported once per handle. A timed-out wait is returned only
 //! to its caller, because the write-back continues.
 
-use super::state::{Buffered, File, Mapping, State};
+use super::{
+    core::Core,
+    state::{Buffered, File, Mapping, State},
+};
 use crate::{error::Error, write::Charge};
 use dfs_host::task;
 use dfs_proto::{extent::FileRange, time::Timestamp};
 use futures::future::join_all;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
 
 /// A shorter gap before a write at the end of a file is stored as zeros, as in a block of a local disk.
 /// Each such hole would cost an extent, and `rsync -S` leaves one in most pages of a database.
@@ -214,5 +218,59 @@ impl File {
         }
         let numbers = self.state.lock().take();
         join_all(numbers.into_iter().map(|n| self.send_batch(n, sync))).await;
+    }
+}
+
+const POLL: Duration = Duration::from_millis(250);
+
+/// Returns a number that grows whenever bytes of the client's appends reach a minion.
+pub(crate) fn traffic(core: &Core) -> u64 {
+    core.minions.moved() + core.minions.delivered()
+}
+
+/// The progress of one flush. Its caller supplies a *mark*, which changes with each completed step.
+pub(crate) struct Progress<'a> {
+    core: &'a Core,
+    mark: u64,
+    /// The bytes that minions had acknowledged at the last change of the mark.
+    delivered: u64,
+    traffic: u64,
+    at: Instant,
+}
+
+impl Progress<'_> {
+    pub(crate) fn new(core: &Core, mark: u64) -> Progress<'_> {
+        Progress {
+            core,
+            mark,
+            delivered: core.minions.delivered(),
+            traffic: traffic(core),
+            at: Instant::now(),
+        }
+    }
+
+    /// Returns the time since the last progress. One step can take long on a narrow link, so moving
+    /// bytes count too. Far more than all buffered bytes belong to other files, or to retries.
+    pub(crate) fn stalled_for(&mut self, mark: u64) -> Duration {
+        let core = self.core;
+        let may_be_own = core.minions.delivered() - self.delivered <= 2 * core.settings.dirty_bytes;
+        if self.mark != mark {
+            *self = Progress::new(core, mark);
+        } else if may_be_own && self.traffic != traffic(core) {
+            (self.traffic, self.at) = (traffic(core), Instant::now());
+        }
+        self.at.elapsed()
+    }
+
+    /// Returns once there has been no progress for `limit`.
+    pub(crate) async fn until_stalled(
+        core: &Core,
+        mark: impl Fn() -> u64,
+        limit: impl Fn() -> Duration,
+    ) {
+        let mut progress = Progress::new(core, mark());
+        while progress.stalled_for(mark()) < limit() {
+            sleep(POLL).await;
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! An open file through an interruption: gives its dirty data to the backlog, and continues afterwards.
 
 use super::{
-    quota::is_quota,
+    send::is_quota,
     state::{Batch, File, Mapping, State},
 };
 use crate::{error::Error, link::Session, outbox::Entry, program::Program};

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     cache::Part,
+    error::Error,
     link::Source,
     outbox::{Entry, Span},
     write::{RIDE_BYTES, RedoBlock, Segment, Sent},
@@ -26,7 +27,7 @@ use dfs_proto::{
     time::Timestamp,
 };
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 /// The most separate ranges of one commit.
 const SEGMENTS_MAX: usize = 64;
@@ -223,5 +224,29 @@ impl State {
                 .min(before.stored + new.map(|part| part.range().len()).sum::<u64>());
         }
         attr
+    }
+}
+
+/// While this lives, the file's commits take the log first.
+pub(super) struct Query<'a>(&'a File);
+
+impl File {
+    /// Waits for the redo commit in flight. The request then follows the window as usual.
+    pub(super) async fn begin_query(&self) -> Result<Query<'_>, Error> {
+        self.state.lock().redo.queries += 1;
+        let (query, is_idle) = (Query(self), |file: &File| {
+            !file.state.lock().redo.is_appending
+        });
+        if !is_idle(self) {
+            let until = Instant::now() + self.core.settings.operation_timeout;
+            Box::pin(self.wait_until(is_idle, until, "a commit")).await?;
+        }
+        Ok(query)
+    }
+}
+
+impl Drop for Query<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().redo.queries -= 1;
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     load::Unplanned,
-    quota::ignore_quota_error,
+    send::ignore_quota_error,
     state::{Content, File, State},
 };
 use crate::{cache::Part, error::Error};

@@ -9,12 +9,11 @@
 //!
 //! `stages` makes the decisions. This file supplies the facts, and sends the closes.
 
-mod acquired;
 pub(crate) mod journals;
 mod stages;
 mod unlogged;
 
-pub(crate) use acquired::scan_interval;
+pub(crate) use unlogged::scan_interval;
 
 use crate::{
     error::Error,

@@ -1,12 +1,9 @@
 //! Namespace operations: lookup, readlink, link and unlink.
 
 mod hot;
-mod make;
-mod prefetch;
+pub(super) mod make;
+pub(super) mod prefetch;
 mod rename;
-pub(crate) mod stalls;
-mod survey;
-mod whole;
 mod xattr;
 
 use crate::{

@@ -1,31 +1,28 @@
 //! The connection to the master: sessions, and requests that retry across reconnects until the
 //! operation timeout.
 
-mod best_effort;
+mod calls;
 mod change;
 mod clock;
 mod distance;
 mod drain;
 mod group;
-mod notices;
-mod past;
-mod programs;
 mod renewal;
-mod stalled;
 mod succession;
-mod volumes;
 
 pub(crate) use clock::MasterClock;
 
 use super::{
-    activity::ActivitySource,
     lease::{Lease, Reply, Source},
-    session::Session,
+    session::{ActivitySource, Session},
     tickets::Tickets,
     waits::{Wait, Waits},
 };
-use crate::outbox::{Backlog, Losses, Window};
-use crate::{error::Error, settings::Settings};
+use crate::{
+    error::Error,
+    outbox::{Backlog, Losses, Window},
+    settings::Settings,
+};
 use dfs_host::{
     clock::Clock,
     journal::{Journal, Recorded},

@@ -3,10 +3,7 @@
 //! This module never retries, because recovery depends on the request. A call fails only when its link
 //! falls silent: a transfer may take any time, and the minion limits its own work.
 
-mod cuts;
 mod distances;
-mod flows;
-mod lags;
 mod reads;
 mod stalls;
 
@@ -158,7 +155,7 @@ pub(crate) struct Minions {
     pub(crate) counts: Counts,
     reported: Mutex<Tally>,
     inbound: Mutex<Flow>,
-    cuts: cuts::Cuts,
+    cuts: reads::Cuts,
     distances: distances::Distances,
     appends: Mutex<stalls::Appends>,
     /// See [`Minions::moved`].
@@ -195,7 +192,7 @@ impl Minions {
             peers: RwLock::default(),
             budget: Mutex::default(),
             counts: Counts::default(),
-            cuts: cuts::Cuts::default(),
+            cuts: reads::Cuts::default(),
             distances: distances::Distances::default(),
             reported: Mutex::default(),
             inbound: Mutex::default(),

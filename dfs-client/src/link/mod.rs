@@ -1,10 +1,8 @@
 //! The client's network layer: the session with the master and the connections to minions.
 
-mod activity;
 mod budget;
 mod flow;
 mod health;
-mod lanes;
 mod lease;
 mod master;
 mod minions;
@@ -13,12 +11,12 @@ mod session;
 mod tickets;
 mod waits;
 
-pub use activity::ActivitySource;
 pub(crate) use budget::Tally;
 pub(crate) use lease::{Lease, Reply, Source};
 pub(crate) use master::{Master, MasterClock, ask};
 pub(crate) use minions::{Failure, MinionFailure, Minions, Patience, STALL_MIN};
 pub(crate) use order::Order;
+pub use session::ActivitySource;
 pub(crate) use session::Session;
 pub use waits::Wait;
 pub(crate) use waits::Waits;

@@ -2,7 +2,7 @@
 
 use super::tickets::Tickets;
 use crate::outbox::Window;
-use dfs_proto::{id::SessionId, timing::Timing};
+use dfs_proto::{activity::ActivityReport, id::SessionId, timing::Timing};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio_util::sync::CancellationToken;
 
@@ -39,4 +39,10 @@ impl Session {
     pub(crate) fn synced(&self) -> u64 {
         self.synced.load(Ordering::Acquire)
     }
+}
+
+/// Measures the work of a program that uses the client, for `dfs top`.
+pub trait ActivitySource: Send + Sync {
+    /// Returns a report if one is due. Must not block, because a renewal waits for it.
+    fn report(&self) -> Option<ActivityReport>;
 }

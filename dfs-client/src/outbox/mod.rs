@@ -12,16 +12,13 @@ mod lost;
 mod queue;
 mod stalled;
 mod store;
-mod unlocked;
 mod window;
 
-pub(crate) use backlog::{Backlog, Stall};
-pub(crate) use entry::modified_by;
-pub(crate) use entry::{Base, Entry, Places, Unsent};
+pub(crate) use backlog::{Backlog, Stall, Unlocked};
+pub(crate) use entry::{Base, Entry, Places, Unsent, modified_by};
 pub(crate) use leases::{ACQUIRED_IDLE_MAX, Terms};
 pub(crate) use lost::{Losses, Observer};
 pub(crate) use stalled::{Edit, Edits, removal_kind};
 pub(crate) use store::Store;
 pub use store::{SavedChanges, saved_changes};
-pub(crate) use unlocked::Unlocked;
 pub(crate) use window::{Span, Window, WindowState};

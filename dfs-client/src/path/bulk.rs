@@ -7,14 +7,14 @@ use super::{
     cluster::Remote,
     file::{Mode, NEW_MODE},
     filesystem::FileSystem,
+    moves::remove_tree,
     parallel::for_each,
-    remove::remove_tree,
     session::Session,
     tree::{Directory, check_regular, draft_name, unless},
 };
 use crate::{
     file::draft::{WholeFile, deferring},
-    fs::directory::DirectoryHandle,
+    fs::listing::DirectoryHandle,
 };
 use bytes::Bytes;
 use dfs_proto::{attr::FileKind, change::Caller, id::InodeId, name::Name, service::User};

@@ -2,8 +2,7 @@
 
 use super::{
     cluster::Remote,
-    session::{Session, Threads, new_remover},
-    snapshot::Past,
+    session::{Past, Session, Threads, new_remover},
 };
 use crate::{fs::Dfs, settings::Settings};
 use dfs_host::{

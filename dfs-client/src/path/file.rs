@@ -3,9 +3,8 @@
 use super::{
     cluster::{Remote, again_if_stale},
     connection::Connection,
-    metadata::Metadata,
     publish::{copy_content, publish},
-    tree::{Directory, check_regular, unless},
+    tree::{Directory, Metadata, check_regular, unless},
 };
 use crate::{
     file::PastFile,

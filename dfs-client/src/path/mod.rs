@@ -9,35 +9,31 @@ mod cluster;
 mod connection;
 mod file;
 mod filesystem;
-mod links;
-mod metadata;
 mod moves;
 mod parallel;
-mod past;
 mod publish;
-mod remove;
 mod resolve;
 #[expect(missing_docs, reason = "only part of the hidden `parts`")]
 mod rights;
 #[expect(missing_docs, reason = "only part of the hidden `parts`")]
 mod session;
-mod snapshot;
-#[expect(missing_docs, reason = "only part of the hidden `parts`")]
+mod snapshots;
+#[expect(missing_docs, reason = "most is only part of the hidden `parts`")]
 mod tree;
 
 pub use bulk::{Bulk, BulkError, Content};
 pub use connection::Options;
 pub use file::{File, Mode};
 pub use filesystem::FileSystem;
-pub use metadata::{DirEntry, Metadata};
+pub use tree::{DirEntry, Metadata};
 
 #[doc(hidden)]
 /// The parts from which the `dfs` command builds its copies. They may change in any release.
 pub mod parts {
     pub use super::{
         cluster::{ATTEMPTS_MAX, Remote},
+        moves::remove_tree,
         parallel::for_each,
-        remove::remove_tree,
         resolve::LINKS_MAX,
         rights::{Rights, acl_of, for_anyone, give, is_refusal, set_rights},
         session::{Session, Threads, this_user},

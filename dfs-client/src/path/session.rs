@@ -1,19 +1,25 @@
-//! A client for threads that block, and the user for which it works.
+//! A client for threads that block, the user for which it works, and the snapshot that it may show.
 
-use super::{snapshot::Past, tree::unique};
+use super::tree::unique;
 use crate::{error::Error, fs::Dfs};
 use dfs_host::{procfs, runtime};
 use dfs_proto::{
+    attr::Attr,
     change::{Caller, Remover, RemoverKind},
     checksum::Crc32c,
+    id::{InodeId, SessionId},
+    name::Name,
     service::User,
 };
+use lru::LruCache;
 use nix::{
     errno::Errno,
     sys::stat::{Mode, umask},
     unistd::{Gid, getegid, geteuid, getgroups},
 };
+use parking_lot::Mutex;
 use std::{
+    collections::HashMap,
     future::poll_fn,
     io,
     pin::{Pin, pin},
@@ -22,6 +28,7 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
     thread,
+    time::Duration,
 };
 use tokio::{runtime::Handle, task::coop::unconstrained};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -169,4 +176,17 @@ fn this_umask() -> u16 {
         umask(mask);
         u16::try_from(mask.bits()).expect("nine bits")
     })
+}
+
+/// One snapshot, and the paths that a session has found in it.
+pub(super) struct Past {
+    /// A spelling that means only this snapshot.
+    pub(super) name: String,
+    pub(super) snapshot: u32,
+    /// The session that prevents the snapshot's expiry.
+    pub(super) pinned_by: Mutex<Option<SessionId>>,
+    /// The path and the attributes of each directory that a lookup has returned.
+    pub(super) directories: Mutex<HashMap<InodeId, (Vec<Name>, Attr)>>,
+    /// Successful lookups, each with its time.
+    pub(super) found: Mutex<LruCache<(InodeId, Name), (Duration, Attr)>>,
 }

@@ -4,7 +4,6 @@ mod fetch;
 mod hedge;
 mod loans;
 mod plan;
-mod stream;
 mod upcoming;
 mod window;
 

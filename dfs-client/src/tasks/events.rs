@@ -1,13 +1,16 @@
 //! Processes the master's events: commits writes, gives up leases and invalidates caches.
+//!
+//! A new leader recalls everything. The pages of unchanged open files stay, or a mapped model would be
+//! fetched again after each failover.
 
-use super::{RECONNECT_INTERVAL, revalidate, window};
+use super::{RECONNECT_INTERVAL, window};
 use crate::{
     file::{File, acquire, core::Core, table::Table},
     link::Session,
 };
 use dfs_proto::{
     id::InodeId,
-    session::{Event, Recall},
+    session::{Event, Recall, acquire::REVALIDATED_MAX},
 };
 use futures::future::{BoxFuture, Either, FutureExt, OptionFuture, join, join_all, select};
 use std::{
@@ -143,7 +146,7 @@ async fn give_up(
             Event::ForgetAll => {
                 core.grants.recall();
                 all = true;
-                recalls.extend(revalidate::recalls_of_all(core, table).await);
+                recalls.extend(recalls_of_all(core, table).await);
             }
         }
     }
@@ -282,4 +285,31 @@ impl FileRecall {
             lease: None,
         }
     }
+}
+
+/// Returns a recall for each held file. It omits the content if the leader has leased that again.
+async fn recalls_of_all(core: &Core, table: &Table) -> Vec<Recall> {
+    let only_read = table.all().into_iter().filter(|file| file.is_only_read());
+    let paged = Vec::from_iter(only_read.map(|file| file.inode));
+    let mut present = HashMap::new();
+    for some in paged.chunks(REVALIDATED_MAX) {
+        let Some(reply) = core.master.revalidate(some).await else {
+            break;
+        };
+        present.extend(reply.answer.into_iter().map(|attr| (attr.inode, attr)));
+    }
+    let recall = |inode: InodeId, is_only_read: bool| Recall {
+        inode,
+        names: Vec::new(),
+        whole: false,
+        content: !is_only_read
+            || !present
+                .get(&inode)
+                .is_some_and(|attr| core.attrs.has_pages(attr)),
+        writes: None,
+    };
+    let files = table.all().into_iter();
+    files
+        .map(|file| recall(file.inode, file.is_only_read()))
+        .collect()
 }

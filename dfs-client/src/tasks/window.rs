@@ -3,25 +3,32 @@
 //! One batch is in flight at a time. If it is refused, or blocks other clients, the whole window
 //! moves to the backlog. The master thus keeps a prefix of the acknowledged changes (W3).
 
-use super::late;
-use super::send::{RETRY_INTERVAL, Stored, send};
+use super::{
+    late,
+    send::{RETRY_INTERVAL, Stored, send},
+};
 use crate::{
     error::Error,
     file::{
         core::Core,
-        progress::Progress,
-        starved::{self, Backoff},
+        flush::Progress,
+        send::{self, Backoff},
         table::{CLOSE_DELAY, CLOSE_MAX, Table, scan_interval},
     },
     link::{Reply, Session},
     outbox::Entry,
 };
-use dfs_proto::session::{
-    DRAIN_STALLED,
-    batch::Deferred,
-    late::{OutboxChange, Step},
+use dfs_proto::{
+    attr::Attr,
+    change::Change,
+    error::FsError,
+    id::InodeId,
+    session::{
+        DRAIN_STALLED,
+        batch::Deferred,
+        late::{OutboxChange, Step},
+    },
 };
-use dfs_proto::{attr::Attr, change::Change, error::FsError, id::InodeId};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -127,7 +134,7 @@ async fn send_all(core: &Core, table: &Table, session: &Arc<Session>) {
             Err(error) = send_round(core, table, (session, round)) => if backlog.round() == round {
                 tracing::warn!("deferred changes will be sent late: {error}");
                 match error {
-                    Error::Refused(FsError::TooFewMinions { .. }) => starved::interrupt(core, session).await,
+                    Error::Refused(FsError::TooFewMinions { .. }) => send::interrupt(core, session).await,
                     _ => core.master.interrupt(session),
                 }
             },

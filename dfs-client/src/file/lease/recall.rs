@@ -5,8 +5,8 @@ use crate::{
     error::Error,
     file::{
         File,
-        progress::Progress,
-        starved,
+        flush::Progress,
+        send,
         state::{Buffered, Mapping},
     },
 };
@@ -164,7 +164,7 @@ impl File {
             () = flushed => {}
             () = stalled => {
                 let left = self.unsent();
-                starved::interrupt(&self.core, &self.session()).await;
+                send::interrupt(&self.core, &self.session()).await;
                 tracing::warn!(
                     inode = %self.inode,
                     "{left} bytes could not be flushed; other mounts read stale data until they are"

@@ -2,7 +2,7 @@
 
 use crate::{
     error::Error,
-    file::{File, quota::lacks_space},
+    file::{File, send::lacks_space},
     write::Charge,
 };
 use dfs_proto::{error::FsError, extent::FileRange, session::SpaceGrant};

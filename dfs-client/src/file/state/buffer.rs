@@ -2,8 +2,7 @@
 
 use super::{
     committed::Committed,
-    origins::{Former, Origin, Origins, Pages},
-    range_map::{RangeMap, gaps},
+    origins::{Former, Origin, Origins, Pages, RangeMap, gaps},
 };
 use crate::{
     read::Plan,

@@ -1,6 +1,12 @@
-//! Tracks the committed data of a file that an fsync must still sync. Pure.
+//! Tracks what an fsync owes: the committed data that it must sync, and the errors that each handle reports
+//! once. Pure.
 
-use dfs_proto::id::BlockId;
+use crate::{
+    error::Error,
+    record::{Fact, FileJournal},
+};
+use dfs_host::journal::Recorded;
+use dfs_proto::id::{BlockId, InodeId};
 use std::collections::BTreeMap;
 
 /// Number of unsynced blocks per file above which the sealed ones are pruned.
@@ -94,6 +100,59 @@ fn merge(ends: &mut BTreeMap<BlockId, u32>, more: impl IntoIterator<Item = (Bloc
     }
 }
 
+/// The write-back errors of a file.
+#[derive(Debug, Default)]
+pub(crate) struct Errors {
+    count: u64,
+    last: Option<Error>,
+    /// The lack of space that has made the file late.
+    pub(crate) refusal: Option<Error>,
+    lost: Option<Recorded>,
+    unreported: Option<Recorded>,
+    journal: FileJournal,
+}
+
+impl Errors {
+    pub(crate) fn new(journal: FileJournal) -> Errors {
+        Errors {
+            journal,
+            ..Errors::default()
+        }
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Whether the file was lost with its session. Its handles are unusable until closed.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.lost.is_some()
+    }
+
+    pub(crate) fn lose(&mut self) {
+        self.lost = Some(self.journal.write(Fact::Lost));
+    }
+
+    pub(crate) fn record(&mut self, error: Error) {
+        self.count += 1;
+        self.unreported = Some(self.journal.write(Fact::Failed));
+        self.last = Some(error);
+    }
+
+    /// Returns the last error if there are more than `seen`, and advances `seen`.
+    pub(crate) fn check(&mut self, inode: InodeId, seen: &mut u64) -> Result<(), Error> {
+        if self.is_lost() {
+            return Err(self.refusal.clone().unwrap_or(Error::HandleLost(inode)));
+        }
+        if *seen < self.count {
+            *seen = self.count;
+            self.unreported = None;
+            return Err(self.last.clone().unwrap_or(Error::ShutDown));
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -118,5 +177,21 @@ mod tests {
         assert_eq!(durability.foreign_unsynced(), Some(9));
         durability.note_foreign_synced(9);
         assert_eq!(durability.foreign_unsynced(), None);
+    }
+
+    #[test]
+    fn an_error_is_reported_once_and_a_lost_session_always() {
+        let (mut errors, inode, mut seen) = (Errors::default(), InodeId::ROOT, 0);
+        let unsynced = Error::PerhapsUnsynced(inode);
+        errors.record(unsynced.clone());
+        assert_eq!(errors.check(inode, &mut seen), Err(unsynced));
+        assert_eq!(errors.check(inode, &mut seen), Ok(()));
+        errors.lose();
+        for _ in 0..2 {
+            assert_eq!(
+                errors.check(inode, &mut seen),
+                Err(Error::HandleLost(inode))
+            );
+        }
     }
 }

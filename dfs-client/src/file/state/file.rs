@@ -1,11 +1,10 @@
 //! [`File`] and its [`State`]: handles, attributes, and the base of uncommitted bytes.
 
-use super::content::Content;
 use super::{
     buffer::WriteBuffer,
     committed::Committed,
-    durability::Durability,
-    errors::Errors,
+    content::Content,
+    durability::{Durability, Errors},
     mapping::{Buffered, Mapping},
     open_row::OpenRow,
     origins::Origins,
@@ -13,7 +12,6 @@ use super::{
     redo::RedoUse,
     write_lease::WriteLease,
 };
-use crate::outbox::Base;
 use crate::{
     error::Error,
     file::{
@@ -22,13 +20,15 @@ use crate::{
         locks::Locks,
     },
     link::{Session, Source, Wait},
+    outbox::Base,
     record::{FileId, FileJournal},
     write::{Account, Share},
 };
 use bytes::Bytes;
 use dfs_host::journal::Recorded;
-use dfs_proto::{attr::Attr, id::InodeId, view::View};
-use dfs_proto::{extent::INLINE_BYTES_MAX, session::late::Stamp};
+use dfs_proto::{
+    attr::Attr, extent::INLINE_BYTES_MAX, id::InodeId, session::late::Stamp, view::View,
+};
 use parking_lot::Mutex;
 use std::sync::{
     Arc,

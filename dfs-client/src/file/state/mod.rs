@@ -1,23 +1,20 @@
 //! The in-memory state of an open file, in parts that perform no I/O.
 //!
 //! A write needs the `write_lease` and enters the `buffer`. Its commit moves it to `committed`, and
-//! `durability` tracks it until it is synced. `errors` records failures on that path. `pages` tracks
-//! the kernel's page cache for recalls, and `origins` its content for merges. `file` holds all parts under one mutex.
+//! `durability` tracks it until it is synced, with its failures. `pages` tracks the kernel's page cache for
+//! recalls, and `origins` its content for merges. `file` holds all parts under one mutex.
 
 mod buffer;
 mod committed;
 mod content;
 mod durability;
-mod errors;
 mod file;
-mod held;
 mod invalidation;
 mod mapping;
 mod open_row;
 mod origins;
 mod outdating;
 mod pages;
-mod range_map;
 mod redo;
 mod write_lease;
 

@@ -1,9 +1,6 @@
 //! Tracks the kernel's page cache of a file: reads, pending writes and invalidation. Pure.
 
-use super::{
-    held::{Write, filled_by, held_by},
-    invalidation::Invalidation,
-};
+use super::invalidation::{Invalidation, Write, filled_by, held_by};
 use dfs_proto::extent::FileRange;
 use std::time::Duration;
 

@@ -42,7 +42,7 @@ impl Dfs {
 
     /// Sends a rename. A small file that moves to a hot directory is probably claimed, and will be read
     /// next. The same command therefore opens it. Also returns the stamp of that file's lease.
-    pub(super) async fn send_rename(
+    pub(in crate::fs) async fn send_rename(
         &self,
         session: &Arc<Session>,
         change: &Change,

@@ -1,8 +1,13 @@
 //! Fetches the entries of a directory together, once single lookups have cost as much.
 
-use crate::{cache::Fetch, fs::Dfs};
+use crate::{cache::Fetch, file::acquire, fs::Dfs};
 use dfs_host::task;
-use dfs_proto::{id::InodeId, name::Name, session::acquire::SURVEYED_MAX, view::Cookie};
+use dfs_proto::{
+    id::InodeId,
+    name::Name,
+    session::acquire::{SURVEYED_MAX, Survey},
+    view::Cookie,
+};
 
 /// Listings in a row once two have helped. Together they fill a sixteenth of the cache.
 const LISTINGS_AHEAD: u32 = 8;
@@ -102,5 +107,47 @@ impl Dfs {
             cached.map(|entry| entry.name.clone()).collect(),
             next.map_or(0, |last| last.cookie),
         )
+    }
+}
+
+impl Dfs {
+    /// Caches a directory with its entries.
+    pub(in crate::fs) async fn survey(&self, inode: InodeId) -> Option<()> {
+        let (core, master) = (&self.core, &self.core.master);
+        let parent_of = |inode| core.attrs.parent(inode, core.now());
+        let session = master
+            .live_session()
+            .filter(|live| live.window.unapplied(Some(inode)).is_none())?;
+        let walked = parent_of(inode).and_then(|parent| core.misses.lock().walked(inode, parent));
+        if master.is_distant() && core.minions.are_remote() {
+            let minions = core.minions.clone();
+            task::spawn_on(&core.runtime, async move { minions.dial_ahead().await });
+        }
+        let request = Survey {
+            descends: walked.is_some(),
+            directories: walked.unwrap_or_else(|| vec![inode]),
+            root: InodeId::ROOT,
+            squash: session.squash,
+        };
+        let reply = master.survey(&request).await?;
+        // Unsent changes build on the cached state (W8).
+        reply
+            .source
+            .stamp
+            .filter(|stamp| master.lease.keeps(*stamp) && !master.backlog.is_pending())?;
+        if reply.answer.is_empty() {
+            core.misses.lock().refused();
+        }
+        for item in &reply.answer {
+            acquire::cache(core, item, reply.source);
+            if let Some(file) = self.table.get(item.attr.inode) {
+                file.heard(&item.attr, reply.source);
+            }
+            if item.listing.is_some() {
+                let parent = parent_of(item.attr.inode);
+                core.misses.lock().listed(item, parent);
+            }
+        }
+        Some(())
     }
 }

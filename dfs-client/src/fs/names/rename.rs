@@ -101,7 +101,11 @@ impl Dfs {
 
     /// Stops the clean-up after a rename that a crash has failed, if the source names another file by now.
     /// That may be another client's lock file.
-    pub(super) async fn check_own_name(&self, parent: InodeId, name: &Name) -> Result<(), Error> {
+    pub(in crate::fs) async fn check_own_name(
+        &self,
+        parent: InodeId,
+        name: &Name,
+    ) -> Result<(), Error> {
         if let Some(failed) = self.core.master.lost.take_rename(parent, name)
             && failed.inode != Some(Box::pin(self.lookup(parent, name)).await?.inode)
         {
@@ -111,7 +115,7 @@ impl Dfs {
     }
 
     /// Caches the outcome of a rename, which comes with the stamp of a lease on only the moved file.
-    pub(super) fn renamed(
+    pub(in crate::fs) fn renamed(
         &self,
         (parent, name): (InodeId, &Name),
         (new_parent, new_name): (InodeId, &Name),

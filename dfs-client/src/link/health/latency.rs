@@ -1,11 +1,14 @@
-//! A minion's latencies of reads, syncs and pings, and the outlier rule for all three.
+//! A minion's latencies of reads, syncs and pings, the outlier rule for all three, and the delays of hedged
+//! reads.
 //!
 //! An outlier's recent median is four times that of a block's other replicas, and exceeds it by the
 //! signal's margin. Load that slows all replicas alike therefore produces no outlier.
+//!
+//! The window of samples is bounded by count and by age. Quantiles are exact over it, and absent without
+//! recent samples.
 
-use super::quantiles::Quantiles;
 use dfs_proto::id::MinionId;
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
 /// Multiple of its peers' latency at which a minion becomes an outlier.
 const OUTLIER_FACTOR: u32 = 4;
@@ -157,6 +160,83 @@ impl Latencies {
     }
 }
 
+/// Window size. It leaves seven samples in the 95th percentile's tail, and selection per read takes
+/// under a microsecond.
+const KEPT_MAX: usize = 128;
+
+/// Maximum age of a sample.
+const AGE_MAX: Duration = Duration::from_secs(30);
+
+/// The latest samples, oldest first. Pure: times are arguments.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Quantiles {
+    last: VecDeque<(Duration, Duration)>,
+}
+
+impl Quantiles {
+    /// Records a sample. `now` must not decrease.
+    pub(crate) fn note(&mut self, now: Duration, value: Duration) {
+        if self.last.len() == KEPT_MAX {
+            self.last.pop_front();
+        }
+        self.last.push_back((now, value));
+    }
+
+    /// Returns the nearest-rank percentile of the last `count` samples, or `None` with fewer than
+    /// `least`.
+    fn of_last(
+        &self,
+        now: Duration,
+        (least, count): (usize, usize),
+        percent: usize,
+    ) -> Option<Duration> {
+        let since = now.saturating_sub(AGE_MAX);
+        let young = self.last.iter().rev().take_while(|(at, _)| *at >= since);
+        let mut values: Vec<Duration> = young.take(count).map(|(_, value)| *value).collect();
+        if values.len() < least.max(1) {
+            return None;
+        }
+        let rank = (values.len() * percent).div_ceil(100).max(1) - 1;
+        Some(*values.select_nth_unstable(rank).1)
+    }
+
+    /// Returns the 95th percentile, given enough samples.
+    pub(crate) fn p95(&self, now: Duration) -> Option<Duration> {
+        self.of_last(now, (20, KEPT_MAX), 95)
+    }
+}
+
+/// Minimum hedge delay. Shorter delays are normal on a busy machine.
+const PATIENCE_MIN: Duration = Duration::from_millis(5);
+
+/// Maximum hedge delay.
+pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(300);
+
+/// Multiple of the hedge delay after which an unresponsive minion is bypassed.
+const SILENT_TIMES: u32 = 4;
+
+/// Returns the hedge delay: the minion's own p95, capped at twice that of the fastest other
+/// replica. That replica would have replied by then. Without samples for this minion, uses the
+/// slowest other replica.
+pub(crate) fn patience(
+    own: Option<Duration>,
+    others: impl IntoIterator<Item = Duration>,
+) -> Duration {
+    let others: Vec<Duration> = others.into_iter().collect();
+    let expected = match (own, others.iter().min()) {
+        (Some(own), Some(fastest)) => Some(own.min(*fastest * 2)),
+        _ => own.or_else(|| others.iter().max().copied()),
+    };
+    expected.map_or(PATIENCE_MAX, |e| e.clamp(PATIENCE_MIN, PATIENCE_MAX))
+}
+
+/// Returns how long a minion may be unresponsive before a read is hedged regardless of the budget.
+/// Few reads of a healthy minion take this long, even under overload. An unresponsive minion is
+/// then ranked last, so each incident costs one extra read.
+pub(crate) fn silence(patience: Duration) -> Duration {
+    (patience * SILENT_TIMES).min(PATIENCE_MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -266,5 +346,65 @@ mod tests {
                 prop_assert_eq!(verdict, slow);
             }
         }
+    }
+
+    /// The oracle: computes the percentile from the full history by counting.
+    fn counted(
+        all: &[(u64, u64)],
+        now: u64,
+        (least, count): (usize, usize),
+        percent: usize,
+    ) -> Option<u64> {
+        let kept = &all[all.len().saturating_sub(KEPT_MAX.min(count))..];
+        let kept: Vec<u64> = kept
+            .iter()
+            .filter(|(at, _)| *at + 30_000 >= now)
+            .map(|(_, value)| *value)
+            .collect();
+        let enough = |value: &&u64| {
+            let below = kept.iter().filter(|other| other <= value).count();
+            below * 100 >= kept.len() * percent
+        };
+        let found = kept.iter().filter(enough).min().copied();
+        found.filter(|_| kept.len() >= least)
+    }
+
+    proptest! {
+        #[test]
+        fn quantiles_are_exact_over_the_window(
+            steps in prop::collection::vec((0u64..900, 0u64..50), 0..300),
+            later in 0u64..40_000,
+            least in 1usize..20,
+            count in 1usize..200,
+            percent in 1usize..101,
+        ) {
+            let ms = Duration::from_millis;
+            let (mut quantiles, mut all, mut now) = (Quantiles::default(), Vec::new(), 0);
+            for (pause, value) in steps {
+                now += pause;
+                quantiles.note(ms(now), ms(value));
+                all.push((now, value));
+            }
+            now += later;
+            let expected = counted(&all, now, (least, count), percent).map(ms);
+            prop_assert_eq!(quantiles.of_last(ms(now), (least, count), percent), expected);
+        }
+    }
+
+    #[test]
+    fn the_hedge_delay_follows_the_minions_p95_within_bounds() {
+        assert_eq!(patience(None, []), PATIENCE_MAX);
+        assert_eq!(patience(None, [9 * MS, 20 * MS]), 20 * MS);
+        assert_eq!(patience(Some(7 * MS), [20 * MS]), 7 * MS);
+        assert_eq!(patience(Some(270 * MS), [20 * MS, 9 * MS]), 18 * MS);
+        assert_eq!(patience(Some(MS), []), PATIENCE_MIN);
+        assert_eq!(patience(Some(2000 * MS), []), PATIENCE_MAX);
+    }
+
+    #[test]
+    fn the_silence_limit_exceeds_the_hedge_delay_and_is_bounded() {
+        assert_eq!(silence(PATIENCE_MIN), 20 * MS);
+        assert_eq!(silence(50 * MS), 200 * MS);
+        assert_eq!(silence(PATIENCE_MAX), PATIENCE_MAX);
     }
 }

@@ -1,8 +1,10 @@
-//! Replica selection and hedge timing for reads, and the recording of their outcomes.
+//! Chooses the replica or shard for a read, times its hedge, limits the bytes in flight, and records the
+//! outcome.
 
 use super::{Minions, Peer, medians};
 use crate::link::{
     budget::{Counts, Tally},
+    flow::AT_ONCE,
     health::{PATIENCE_MAX, Signal, State, patience, silence},
     order::{Order, Standing, order, take_turns},
 };
@@ -14,7 +16,15 @@ use dfs_proto::{
     minion::Liveness,
     wire::Address,
 };
-use std::{path::PathBuf, time::Duration};
+use lru::LruCache;
+use parking_lot::Mutex;
+use std::{
+    num::NonZeroUsize,
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::{sync::OnceCell, time::timeout};
 
 /// Smaller reads stay with one local minion; see [`share`].
 const NEAR_TURN_BYTES_MIN: u32 = 256 << 10;
@@ -183,6 +193,138 @@ impl Minions {
 fn share(minion: MinionId, block: BlockId, near: bool) -> u64 {
     let block = if near { 0 } else { block.0 };
     mix(block ^ (u64::from(minion.0) << 48))
+}
+
+/// The most blocks whose cuts are remembered.
+const BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
+/// The longest wait for the cuts. Reads work without them.
+const WAIT_MAX: Duration = Duration::from_millis(200);
+/// The age at which cuts are fetched again, because a minion's failure or return changes them.
+const TERM: Duration = Duration::from_secs(30);
+
+/// The offsets at which the data shards begin, with their holders. Concurrent reads share one request.
+type Answer = Arc<OnceCell<Vec<(u32, MinionId)>>>;
+
+/// The cuts by block and placement, each with the time of its request.
+pub(super) struct Cuts(Mutex<LruCache<(BlockId, u32), (Answer, Duration)>>);
+
+impl Default for Cuts {
+    fn default() -> Cuts {
+        Cuts(Mutex::new(LruCache::sparse(BLOCKS_MAX)))
+    }
+}
+
+impl Minions {
+    /// Moves the holder of the bytes at `offset` to the front of `ranked`, if it is healthy.
+    pub(crate) async fn prefer_holder(
+        &self,
+        place: &BlockPlace,
+        (offset, bytes): (u32, u32),
+        ranked: &mut [MinionId],
+    ) {
+        let (Some(shape), Some(&first)) = (place.shape(), ranked.first()) else {
+            return;
+        };
+        if shape.data == 1 {
+            return;
+        }
+        let now = self.clock.monotonic();
+        let answer = {
+            let mut cuts = self.cuts.0.lock();
+            let known =
+                cuts.get_or_insert_mut((place.block, place.placement), || (Answer::default(), now));
+            if now > known.1 + TERM {
+                *known = (Answer::default(), now);
+            }
+            Arc::clone(&known.0)
+        };
+        let cuts = answer.get_or_init(|| self.fetch_cuts(first, place)).await;
+        let Some((_, holder)) = cuts.iter().rfind(|(start, _)| *start <= offset) else {
+            return;
+        };
+        let is_healthy = self.peers.read().get(holder).is_some_and(|peer| {
+            peer.entry.liveness == Liveness::Alive
+                && peer.health.lock().state_for(now, Signal::read(bytes)) == State::Healthy
+        });
+        if let Some(at) = ranked
+            .iter()
+            .position(|minion| minion == holder)
+            .filter(|_| is_healthy)
+        {
+            ranked[..=at].rotate_right(1);
+        }
+    }
+
+    async fn fetch_cuts(&self, minion: MinionId, place: &BlockPlace) -> Vec<(u32, MinionId)> {
+        let what = ("the cuts of a block", 10 * WAIT_MAX);
+        let call = self.call(minion, None, what, |client, context| async move {
+            client
+                .cuts(context, place.capability.clone(), place.block)
+                .await
+        });
+        timeout(WAIT_MAX, call)
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or_default()
+    }
+}
+
+/// A guard that counts bytes as in flight.
+pub(super) struct Transfer<'a> {
+    minions: &'a Minions,
+    bytes: u32,
+    arrived: bool,
+}
+
+impl Transfer<'_> {
+    /// Marks the transfer as completed. A plain drop counts it as abandoned.
+    pub(super) fn have_arrived(mut self) {
+        self.arrived = true;
+        self.minions.fetches.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Transfer<'_> {
+    fn drop(&mut self) {
+        let Minions { clock, inbound, .. } = self.minions;
+        let now = clock.monotonic();
+        inbound.lock().end(self.bytes, self.arrived, now);
+    }
+}
+
+impl Minions {
+    /// Registers a fetch of `bytes` without waiting.
+    pub(super) fn fetching(&self, bytes: u32) -> Transfer<'_> {
+        let now = self.clock.monotonic();
+        self.inbound.lock().begin(bytes, now);
+        Transfer {
+            minions: self,
+            bytes,
+            arrived: false,
+        }
+    }
+
+    /// A number that grows whenever data moves to or from a minion.
+    pub(crate) fn traffic(&self) -> u64 {
+        self.moved() + self.fetches.load(Ordering::Relaxed)
+    }
+
+    /// Whether read-ahead may start. The limit is doubled, so that prefetches are in flight when
+    /// demanded data arrives.
+    pub(crate) fn may_fetch_ahead(&self) -> bool {
+        self.inbound.lock().has_room(AT_ONCE * 2)
+    }
+
+    /// Returns one reader's read-ahead limit, if the bandwidth is known.
+    pub(crate) fn fetched_at_once(&self) -> Option<u64> {
+        self.inbound.lock().within(AT_ONCE)
+    }
+
+    /// Whether replies queue on this client's own link. An extra read would only delay the others.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.inbound.lock().is_congested()
+    }
 }
 
 #[cfg(test)]

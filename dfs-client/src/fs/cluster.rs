@@ -1,13 +1,69 @@
-//! The ownership of volumes, for container drivers.
+//! The calls that pass through to the master: reports of activity and health, snapshots, and the ownership of
+//! volumes.
 
-use super::Dfs;
-use crate::{error::Error, link::ask};
+use crate::{
+    error::Error,
+    file::PastFile,
+    fs::Dfs,
+    link::{ActivitySource, ask},
+};
 use dfs_proto::{
+    activity::Users,
     error::FsError,
-    id::InodeId,
+    id::{InodeId, SessionId},
+    mount::MountHealth,
+    service::{PastAnswer, PastRequest},
     volume::{Standing, Tenure, VolumeCall},
 };
 use futures::{StreamExt, TryStreamExt, stream};
+use std::{sync::Arc, time::Duration};
+
+impl Dfs {
+    /// Adds the reports of `source` to the session's renewals, until the caller drops or replaces it.
+    pub fn report_activity(&self, source: &Arc<dyn ActivitySource>) {
+        *self.core.master.activity.lock() = Some(Arc::downgrade(source));
+    }
+
+    /// Sends the busiest users once, for `dfs top`.
+    pub async fn report_users(&self, users: Users) {
+        if let Some(session) = self.session_id() {
+            self.core.master.report_users(session, users).await;
+        }
+    }
+
+    /// The present session, unless it has ended.
+    pub fn session_id(&self) -> Option<SessionId> {
+        self.core.master.live_session().map(|session| session.id)
+    }
+
+    /// Whether acknowledged changes are late, or writes have waited for this long.
+    pub fn holds_unsent(&self, waited: Duration) -> bool {
+        let is_stalled = || self.waits(1).first().is_some_and(|(age, _)| *age >= waited);
+        self.core.master.backlog.is_pending() || self.dirty_bytes() > 0 && is_stalled()
+    }
+
+    /// Sends a mount's report once. Returns whether the master has recorded it.
+    pub async fn describe_mount(&self, session: SessionId, health: MountHealth) -> bool {
+        self.core.master.describe_mount(session, health).await
+    }
+}
+
+impl Dfs {
+    /// Asks about a path in a snapshot.
+    pub async fn past(&self, request: &PastRequest) -> Result<PastAnswer, Error> {
+        self.core.master.past(request).await
+    }
+
+    /// Opens the file or symbolic link of a request. Its query does not count.
+    pub async fn open_past(&self, request: PastRequest) -> Result<PastFile, Error> {
+        PastFile::open(&self.core, request).await
+    }
+
+    /// Replaces the snapshots that must not expire. They stay pinned while the returned session lasts.
+    pub async fn pin_snapshots(&self, snapshots: &[u32]) -> Result<SessionId, Error> {
+        self.core.master.pin(snapshots).await
+    }
+}
 
 /// The most files that a surrender examines at once.
 const PROBES_MAX: usize = 128;

@@ -2,7 +2,7 @@
 //!
 //! The master answers by path, and checks the user's permissions both then and now (H6).
 
-use super::{session::Session, snapshot::Past};
+use super::session::{Past, Session};
 use crate::{error::Error, file::PastFile};
 use dfs_host::{
     clock::{Clock, SystemClock},
