@@ -62,11 +62,11 @@ pub const SESSION_LOST: &[&str] = &[
     "lock handover timed out",
     "could not close files at the master; retrying",
     "flush at shutdown failed",
-    "dfs_fuse::answer",
+    "dfs_fuse::requests::answer",
 ];
 
 /// System calls on a mount fail with EIO or time out.
-pub const CALLS_FAIL: &[&str] = &["dfs_fuse::answer"];
+pub const CALLS_FAIL: &[&str] = &["dfs_fuse::requests::answer"];
 
 /// Replicas move or are deleted while a mount reads them.
 pub const REPLICAS_MOVE: &[&str] = &[

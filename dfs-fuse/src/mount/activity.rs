@@ -1,6 +1,6 @@
 //! Composes the mount's activity reports for the master.
 
-use crate::answer::Answers;
+use crate::requests::answer::Answers;
 use dfs_client::{ActivitySource, Dfs};
 use dfs_host::clock::Clock;
 use dfs_proto::activity::{ActivityReport, Reporter, Users, Waiting};

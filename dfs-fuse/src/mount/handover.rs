@@ -1,7 +1,7 @@
 //! Ends a serving process so that a successor loses nothing: flushes, halts all requests, and exits.
 
 use super::channel::{Channel, ChildMessage};
-use crate::{answer::Answers, invalidation::Invalidator, wakeups::Handoff};
+use crate::{caches::Invalidator, requests::answer::Answers, wakeups::Handoff};
 use dfs_client::{Dfs, Handover};
 use dfs_host::clock::Clock;
 use std::{convert::Infallible, path::Path, thread, time::Duration};

@@ -3,12 +3,10 @@
 mod activity;
 mod apart;
 mod channel;
-mod connection;
 mod device;
 mod error;
 mod handover;
 mod health;
-mod inside;
 mod monitor;
 mod notify;
 mod options;

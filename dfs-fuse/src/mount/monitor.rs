@@ -1,7 +1,7 @@
 //! Serves a mount's metrics over HTTP. A scrape needs neither the master nor the mount point.
 
 use super::options;
-use crate::{answer::Answers, metrics::Verb, settings::Settings};
+use crate::{metrics::Verb, requests::answer::Answers, settings::Settings};
 use dfs_client::Dfs;
 use dfs_host::{
     monitor::{Endpoint, EndpointError, Scrape, Site},
@@ -48,7 +48,7 @@ struct Monitor {
 impl Site for Monitor {
     fn measure(&self, scrape: &mut Scrape<'_>) {
         self.answers.metrics.measure(scrape);
-        crate::invalidation::expiries::measure(scrape);
+        crate::caches::kernel::measure(scrape);
         let lineage = self
             .answers
             .metrics

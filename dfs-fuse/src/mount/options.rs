@@ -4,7 +4,7 @@
 //! is rejected, to catch typos, unless `sloppy` is among them. No text but a checked SELinux label
 //! reaches the kernel or fusermount3, which prevents injection.
 
-use crate::{ids::IdMap, past::View, settings::Settings};
+use crate::{ids::IdMap, requests::snapshots::View, settings::Settings};
 use clap::CommandFactory;
 use dfs_host::{
     monitor::MetricsAddress,

@@ -1,4 +1,4 @@
-//! Validates a mount point, and detaches a dead dfs mount from it.
+//! Validates a mount point, detaches a dead dfs mount from it, and finds the paths that lead into it.
 //!
 //! A mount whose daemon has died fails every call with ENOTCONN. Live mounts and other file systems
 //! are never detached.
@@ -9,8 +9,8 @@ use super::{
 };
 use dfs_host::procfs::mounts::{self, FSTYPE};
 use std::{
-    io,
-    path::{Path, PathBuf},
+    fs, io,
+    path::{Component, Path, PathBuf},
     sync::mpsc,
     thread,
     time::Duration,
@@ -135,7 +135,7 @@ pub(crate) fn cover(dir: &Path, master: &str, options: &MountOptions) -> Result<
 
 /// Returns whether a mount is alive, or `None` on timeout. The probe has its own thread, because an
 /// unresponsive daemon blocks it indefinitely.
-pub(crate) fn sign_of_life(path: &Path) -> Option<bool> {
+fn sign_of_life(path: &Path) -> Option<bool> {
     let (sender, receiver) = mpsc::sync_channel(1);
     let path = path.to_owned();
     thread::spawn(move || {
@@ -145,6 +145,31 @@ pub(crate) fn sign_of_life(path: &Path) -> Option<bool> {
         let _ = sender.send(alive);
     });
     receiver.recv_timeout(SIGN_OF_LIFE).ok()
+}
+
+/// The kernel follows no more symbolic links.
+const LINKS_MAX: u32 = 40;
+
+/// Whether `path` passes through `point`, which has no symbolic link itself.
+pub(super) fn leads_into(path: &Path, point: &Path) -> bool {
+    let mut at = std::env::current_dir().unwrap_or_default();
+    walk(&mut at, path, point, &mut { LINKS_MAX })
+}
+
+fn walk(at: &mut PathBuf, path: &Path, point: &Path, links: &mut u32) -> bool {
+    path.components().any(|part| {
+        match part {
+            Component::ParentDir => _ = at.pop(),
+            part => at.push(part),
+        }
+        at.starts_with(point)
+            || *links > 0
+                && fs::read_link(&at).is_ok_and(|target| {
+                    *links -= 1;
+                    at.pop();
+                    walk(at, &target, point, links)
+                })
+    })
 }
 
 #[cfg(test)]
@@ -170,5 +195,26 @@ mod tests {
         assert!(prepare(scratch.path(), true).is_ok());
         std::fs::remove_file(&file).expect("removes");
         assert!(prepare(scratch.path(), false).is_ok());
+    }
+
+    #[test]
+    fn symbolic_links_are_followed_up_to_the_mount_point() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let top = folder.path().canonicalize().expect("exists");
+        for (name, target) in [
+            ("in", "mount/in"),
+            ("twice", "in"),
+            ("out", "other"),
+            ("loop", "loop"),
+        ] {
+            std::os::unix::fs::symlink(target, top.join(name)).expect("is created");
+        }
+        let is_inside = |path| leads_into(&top.join(path), &top.join("mount"));
+        assert!(
+            ["mount", "in", "twice/new", "out/../mount"]
+                .into_iter()
+                .all(is_inside)
+        );
+        assert!(!["mount2", "out/new", "loop"].into_iter().any(is_inside));
     }
 }

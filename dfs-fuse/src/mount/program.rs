@@ -9,7 +9,7 @@ use super::{
     succeed::Heir,
     supervisor::{self, State, Supervisor},
 };
-use crate::{moves, settings::Settings};
+use crate::{caches::moves, settings::Settings};
 use dfs_host::{
     clock::SystemClock,
     limits, logs, runtime,

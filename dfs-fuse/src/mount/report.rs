@@ -1,7 +1,7 @@
 //! Reports the mount's pending requests and waits to `dfs mounts`, and its end to `dfs umount`. Both
 //! use local sockets, because the mount point may hang.
 
-use crate::answer::Answers;
+use crate::requests::answer::Answers;
 use dfs_client::{Dfs, Wait};
 use dfs_host::monitor::Operation;
 use dfs_proto::mount::{MountReport, Pending, outcome_name, socket_name};

@@ -5,9 +5,9 @@
 
 use super::channel::Channel;
 use crate::{
-    answer::Answers,
     metrics::Verb,
     record::{Record, Terms},
+    requests::answer::Answers,
 };
 use dfs_host::{disk::redirect, journal::Journal};
 use dfs_proto::session::{FLOCK_RANGE, LOCK_END_MAX, LockKind};

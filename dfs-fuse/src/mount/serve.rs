@@ -6,24 +6,27 @@
 use super::{
     activity, apart,
     channel::{Channel, ChildMessage, Order, Point, ROLE, Resumption, VISIT},
-    connection::Connection,
-    device,
+    device::{self, Connection},
     error::MountError,
     handover::Predecessor,
     health::Reporter,
-    inside::leads_into,
     notify,
     options::{self, MountOptions},
+    point::leads_into,
     relay, report, requests, subdir,
 };
 use crate::{
-    accesses::Counted,
-    adapter::{Adapter, HeldFile},
-    answer::Answers,
-    handles::Handles,
-    invalidation::Invalidator,
-    moves::{Follower, Site},
-    root::Root,
+    caches::{
+        Invalidator,
+        moves::{Follower, Site},
+    },
+    requests::{
+        accesses::Counted,
+        adapter::{Adapter, HeldFile},
+        answer::Answers,
+        handles::Handles,
+        root::Root,
+    },
     settings::Settings,
     wakeups::Handoff,
 };

@@ -2,8 +2,7 @@
 
 use super::{
     channel::{ChildMessage, Point},
-    connection::{Connection, warn_of_request_timeouts},
-    device,
+    device::{self, Connection, warn_of_request_timeouts},
     error::MountError,
     monitor,
     options::{self, MountOptions},
@@ -11,7 +10,10 @@ use super::{
     serve::{Parts, Process, Serving, blocking, client_settings, config, serve},
     subdir,
 };
-use crate::{adapter::Adapter, root::Root, settings::Settings};
+use crate::{
+    requests::{adapter::Adapter, root::Root},
+    settings::Settings,
+};
 use dfs_client::{Dfs, Error, Journal};
 use dfs_host::{procfs::mounts, report::shell_word};
 use dfs_proto::{

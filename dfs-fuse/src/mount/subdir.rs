@@ -3,7 +3,7 @@
 //! The mount stays with a directory that moves. After a removal, it takes the next directory at that path.
 
 use super::error::MountError;
-use crate::{invalidation::Invalidator, record::Subdir, top};
+use crate::{caches::Invalidator, record::Subdir, top};
 use dfs_client::{Dfs, Error};
 use dfs_proto::{attr::FileKind, error::FsError, id::InodeId, name::Name};
 use std::time::Duration;

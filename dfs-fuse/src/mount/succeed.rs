@@ -2,17 +2,15 @@
 
 use super::{
     channel::{ChildMessage, LOST_MAX, Point, Resumption},
-    connection::Connection,
+    device::Connection,
     error::MountError,
     monitor, options,
     requests::{self, StandIn},
     serve::{Parts, Process, Serving, blocking, client_settings, config, serve},
 };
 use crate::{
-    answer::Answers,
-    past::Past,
     record::{Record, Subdir, Terms},
-    root::Root,
+    requests::{answer::Answers, root::Root, snapshots::Past},
     settings::Settings,
     top,
 };
@@ -26,8 +24,10 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Maximum wait for the predecessor's last thread, which holds the port of the metrics.

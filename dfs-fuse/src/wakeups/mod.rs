@@ -4,13 +4,11 @@
 //! an idle processor then costs more than the request. During such a *streak*:
 //!
 //! - one request thread serves the program, and the others are parked (`threads`);
-//! - that thread polls briefly for the next request before it sleeps (`spin`);
-//! - it runs on the program's processor (`follow`).
+//! - that thread polls briefly for the next request before it sleeps;
+//! - it runs on the program's processor.
 //!
 //! None of this changes a reply. Concurrent programs end the streak, and get all threads.
 
-mod follow;
-mod spin;
 mod streak;
 mod threads;
 

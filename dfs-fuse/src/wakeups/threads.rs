@@ -3,11 +3,7 @@
 //! The *lead* is the one thread that is not parked. The others return once it stops finishing
 //! requests. A slow request therefore delays other programs by at most twice [`STALL`].
 
-use super::{
-    follow::Follower,
-    spin::{self, Budget},
-    streak::Streak,
-};
+use super::streak::{self, Budget, Follower, Streak};
 use crate::metrics::Request;
 use dfs_host::{board::Board, clock::Clock};
 use nix::unistd::{Pid, gettid};
@@ -196,7 +192,7 @@ impl Handoff {
         let may_spin = !has_waited && state.budget.allows(now);
         drop(state);
         if let Some(device) = self.device.get().filter(|_| may_spin) {
-            let wasted = spin::until_request(device.as_fd(), &*self.clock);
+            let wasted = streak::until_request(device.as_fd(), &*self.clock);
             if !wasted.is_zero() {
                 self.state.lock().budget.spend(wasted, now);
             }

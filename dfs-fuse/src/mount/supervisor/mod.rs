@@ -3,10 +3,8 @@
 //! It has one thread, and never touches the mount point or the network.
 
 mod child;
-mod leave;
 mod reload;
 mod run;
 mod state;
-mod store;
 
 pub(super) use state::{State, Supervisor, signals};

@@ -1,9 +1,9 @@
-//! The supervisor's loop: passes signals and states on, and replaces a child that has crashed.
+//! The supervisor's loop: passes signals and states on, replaces a child that has crashed, and leaves the
+//! mount to a descriptor store.
 
 use super::{
     child::{WATCH_INTERVAL, first_readable},
-    state::{Phase, Supervisor},
-    store::is_connected,
+    state::{Phase, Supervisor, connect, is_connected},
 };
 use crate::mount::{
     channel::{ChildMessage, Point, Task},
@@ -11,7 +11,7 @@ use crate::mount::{
 };
 use dfs_host::{
     clock::{Clock, SystemClock},
-    logs, notify,
+    fdstore, logs, notify,
     procfs::mounts,
     report::shell_word,
 };
@@ -200,5 +200,47 @@ impl Supervisor {
             Phase::Mounting,
         );
         Ok(None)
+    }
+}
+
+/// How long a stopped supervisor waits for its store and its child before it unmounts.
+const LEAVE_WAIT: Duration = Duration::from_secs(20);
+
+/// How long it repeats a refused handover. Programs have had errors long before.
+const HANDOVER_WAIT: Duration = Duration::from_secs(170);
+
+impl Supervisor {
+    /// Gives the store the present files.
+    pub(super) fn put(&mut self) {
+        self.store
+            .take_if(|link| fdstore::send(link, &self.files).is_err());
+    }
+
+    /// Links to a restarted store. After a stop signal, returns whether the store now has the mount.
+    fn tend_store(&mut self) -> bool {
+        self.store
+            .take_if(|link| first_readable(&[link.as_fd()], Duration::ZERO).is_some());
+        if let (None, Some(socket)) = (&self.store, &self.settings.fd_store) {
+            self.store = connect(socket).ok().map(|(link, _)| link);
+            self.put();
+        }
+        let Some(since) = self.leaving.filter(|_| !self.is_stopped) else {
+            return false;
+        };
+        let is_late = SystemClock.monotonic() > since + LEAVE_WAIT;
+        let why = match (self.phase, &self.store) {
+            (Phase::Serving, Some(_)) => match self.hand_over() {
+                Ok(_) => return true,
+                Err(_) if SystemClock.monotonic() < since + HANDOVER_WAIT => return false,
+                Err(why) => why,
+            },
+            // The journal is still the predecessor's.
+            (Phase::Resuming, Some(_)) if is_late && self.child.end() => return true,
+            (Phase::Serving | Phase::Resuming, _) if !is_late => return false,
+            _ => "the mount or its descriptor store does not run".to_owned(),
+        };
+        tracing::warn!("unmounting without a handover: {why}");
+        self.stop();
+        false
     }
 }

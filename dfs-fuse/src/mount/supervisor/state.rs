@@ -1,15 +1,20 @@
-//! The supervisor's state, and its passage to the new program after a reload.
+//! The supervisor's state, which passes to the new program after a reload, or through a descriptor store to a
+//! later supervisor.
 
-use super::child::{Child, same_line};
+use super::child::{Child, WATCH_INTERVAL, first_readable, same_line};
 use crate::{
     mount::channel::{Channel, ChildMessage, Point, ROLE, SUPERVISE, Start, Task},
     settings::Settings,
 };
-use dfs_host::settings::Pinned;
+use dfs_host::{fdstore, procfs::mounts, settings::Pinned};
 use dfs_proto::mount::{Lineage, Reloaded};
-use nix::sys::{
-    signal::{SigSet, Signal},
-    signalfd::{SfdFlags, SignalFd},
+use nix::{
+    poll::{PollFd, PollFlags, poll},
+    sys::{
+        prctl,
+        signal::{SigSet, Signal},
+        signalfd::{SfdFlags, SignalFd},
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -25,7 +30,7 @@ use std::{
             process::CommandExt,
         },
     },
-    path::{self, PathBuf},
+    path::{self, Path, PathBuf},
     process,
     time::Duration,
 };
@@ -128,7 +133,7 @@ impl Supervisor {
         signals().thread_block()?;
         let signals = SignalFd::with_flags(&signals(), SfdFlags::SFD_CLOEXEC)?;
         let (store, left) = match state.reloaded {
-            None => super::store::take(&settings, &signals)?,
+            None => take(&settings, &signals)?,
             Some(_) => (None, None),
         };
         let (child, phase, listener) = match (state.reloaded.take(), [(); 3].map(|()| files.pop()))
@@ -190,5 +195,46 @@ impl Supervisor {
             .env(ROLE, SUPERVISE)
             .stdin(theirs)
             .exec())
+    }
+}
+
+/// The mount that an earlier supervisor has left, with its files.
+type Left = Option<(Point, Vec<File>)>;
+
+pub(super) fn is_connected(files: &[File]) -> bool {
+    files.first().is_some_and(|device| {
+        poll(&mut [PollFd::new(device.as_fd(), PollFlags::empty())], 0u8) == Ok(0)
+    })
+}
+
+pub(super) fn connect(socket: &Path) -> io::Result<(UnixStream, Vec<File>)> {
+    let link = UnixStream::connect(socket)?;
+    link.set_read_timeout(Some(Duration::from_secs(1)))?;
+    fdstore::receive(&link).map(|files| (link, files))
+}
+
+/// Waits until the store has no other supervisor.
+pub(super) fn take(
+    settings: &Settings,
+    signals: &SignalFd,
+) -> io::Result<(Option<UnixStream>, Left)> {
+    let Some(socket) = &settings.fd_store else {
+        return Ok((None, None));
+    };
+    prctl::set_pdeathsig(Signal::SIGTERM)?;
+    loop {
+        if let Ok((link, files)) = connect(socket) {
+            let mounted = mounts::at(&settings.dir)?.filter(|_| is_connected(&files));
+            let point = mounted.map(|mounted| Point {
+                dir: mounted.point.into(),
+                device: mounted.device,
+            });
+            return Ok((Some(link), point.map(|point| (point, files))));
+        }
+        if first_readable(&[signals.as_fd()], WATCH_INTERVAL).is_some() {
+            return Err(io::Error::other(
+                "stopped while waiting for the descriptor store",
+            ));
+        }
     }
 }

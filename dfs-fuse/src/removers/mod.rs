@@ -1,8 +1,0 @@
-//! Names the command that a removal belongs to, so that `dfs undo` can take back one command.
-
-mod procfs;
-mod runs;
-mod shells;
-
-pub(crate) use procfs::Procfs;
-pub(crate) use runs::Removers;
