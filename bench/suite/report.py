@@ -9,7 +9,7 @@ from .harness import SIZES
 from .results import Result, WrongResult, mean_speed, median_speed, replace, rounded, shared_rows, speed
 from .rows import GROUPS, NORMAL_ROWS, ROWS, SUITES
 
-PAGE, CHART, NORMAL = Path("docs/benchmarks.md"), Path("docs/benchmarks.svg"), Path("dfs-cli/src/bench/normal.rs")
+PAGE, CHART, NORMAL = Path("docs/benchmarks.md"), Path("docs/benchmarks.svg"), Path("dfs-cli/src/commands/bench/normal.rs")
 BEGIN, END = "<!-- begin: written by scripts/bench --peers -->", "<!-- end: written by scripts/bench --peers -->"
 
 # Results are comparable only if these parts of their setups are equal.

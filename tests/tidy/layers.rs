@@ -63,7 +63,7 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "dfs-console",
         &[
-            (0, &["location", "parts", "private", "tiles"]),
+            (0, &["location", "parts"]),
             (1, &["plot", "scene", "verdict"]),
             (2, &["views"]),
             (3, &["document"]),
@@ -151,7 +151,7 @@ const LAYERS: &[(&str, Layers)] = &[
         "dfs-minion",
         &[
             (0, &["config", "settings", "metrics", "pace", "flights"]),
-            (1, &["fetch", "format", "marker"]),
+            (1, &["format", "marker"]),
             (2, &["store"]),
             (
                 3,
@@ -179,7 +179,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "identity",
                     "cold",
                     "machines",
-                    "history",
+                    "snapshots",
                     "volumes",
                 ],
             ),
@@ -262,60 +262,16 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "dfs-fuse",
         &[
-            (
-                0,
-                &[
-                    "settings", "errno", "fair", "ids", "attr", "accesses", "top", "record",
-                ],
-            ),
-            (
-                1,
-                &[
-                    "answer",
-                    "caller",
-                    "departures",
-                    "handles",
-                    "wakeups",
-                    "listing",
-                    "invalidation",
-                    "metrics",
-                    "removers",
-                    "retries",
-                    "root",
-                ],
-            ),
-            (2, &["read_ahead", "moves", "reading", "replier"]),
-            (3, &["past"]),
-            (4, &["adapter"]),
-            (5, &["mount"]),
-            (6, &["lib", "main", "hostile"]),
+            (0, &["settings", "ids", "top", "record"]),
+            (1, &["caches", "metrics", "wakeups"]),
+            (2, &["requests"]),
+            (3, &["mount"]),
+            (4, &["lib", "main", "hostile"]),
         ],
     ),
     (
         "dfs-cli",
-        &[
-            (
-                0,
-                &["args", "deadline", "failure", "network", "obstacle", "text"],
-            ),
-            (1, &["keyring", "listing", "mounts"]),
-            (2, &["place", "launch"]),
-            (3, &["admin"]),
-            (
-                4,
-                &[
-                    "status", "top", "files", "history", "local", "trust", "transfer",
-                ],
-            ),
-            (
-                5,
-                &[
-                    "check", "masters", "minion", "why", "bench", "complete", "console", "manual",
-                    "backup", "setup", "up", "machine", "offsite", "volumes",
-                ],
-            ),
-            (6, &["main"]),
-        ],
+        &[(0, &["args", "shared"]), (1, &["commands"]), (2, &["main"])],
     ),
     (
         "tests",
@@ -379,6 +335,25 @@ fn every_file_has_a_layer_and_imports_downwards() {
                     )),
                     _ => {}
                 }
+            }
+        }
+    }
+    none(findings);
+}
+
+#[test]
+fn no_command_imports_another() {
+    fn command(file: &str) -> Option<&str> {
+        file.strip_prefix("commands/")?.split('/').next()
+    }
+    let graph = Graph::of("dfs-cli", &sources());
+    let mut findings = Vec::new();
+    for file in graph.files().filter(|file| command(file).is_some()) {
+        for (line, import) in graph.imports(file) {
+            if command(import).is_some_and(|other| command(file) != Some(other)) {
+                findings.push(format!(
+                    "dfs-cli/src/{file}.rs:{line}: imports {import}: move the item to `shared`"
+                ));
             }
         }
     }

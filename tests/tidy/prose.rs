@@ -51,7 +51,7 @@ const RELEASED: &[(&str, &[&str])] = &[
         ],
     ),
     // A value in the output of `dfs check --json`.
-    ("Thin", &["dfs-cli/src/check/"]),
+    ("Thin", &["dfs-cli/src/commands/check"]),
 ];
 
 /// Groups of vague words, each with its remedy. A capitalized word counts only in that form, which

@@ -2,8 +2,11 @@
 
 use super::{master::Master, trust::Listing};
 use clap::{Args, Subcommand};
-use dfs_host::settings::{parse_interval, parse_period};
-use dfs_proto::id::FilesystemId;
+use dfs_host::settings::{mistaken_for_months, parse_duration, parse_interval, parse_period};
+use dfs_proto::{
+    id::FilesystemId,
+    service::{ColdAfter, ColdRule},
+};
 use std::{num::NonZeroUsize, path::PathBuf, time::Duration};
 
 #[derive(Debug, Args)]
@@ -175,4 +178,111 @@ pub(crate) struct Restore {
     /// Folder in which the master will expect its authority, if its settings name one
     #[arg(long, value_name = "DIR")]
     pub(crate) authority_folder: Option<PathBuf>,
+}
+
+/// Subcommands of `dfs master`. `dfs invite master` adds one.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Masters {
+    /// Show which master leads, and how far the others lag
+    List(Listing),
+    /// Make a master the leader
+    Lead(MasterNamed),
+    /// Remove a master from the group; its process exits
+    Remove(MasterNamed),
+    /// After a rollback has stopped the masters: continue from this machine's state
+    Keep {
+        /// Continue even though another master has a newer state, which is then lost
+        #[arg(long)]
+        discard_newer: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MasterNamed {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// A master's name, address or id, as `dfs master list` shows them
+    pub(crate) name: String,
+}
+
+/// Subcommands of `dfs cold`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Cold {
+    /// Show the settings, the coded data and the progress
+    Show(ColdShow),
+    /// Set the time without a change after which a file's blocks are coded
+    After(ColdAge),
+    /// Let stripes survive fewer lost racks than copies do, so that they can be wider
+    RackLosses(ColdRacks),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ColdShow {
+    #[command(flatten)]
+    pub(crate) master: Master,
+    /// First wait until no block is due or being converted
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ColdAge {
+    #[command(flatten)]
+    pub(crate) master: Master,
+    /// A time like 30d or 0s; `auto` for a week above 50 % full and an hour above 75 %; or `never`
+    #[arg(value_parser = parse_age)]
+    pub(crate) age: ColdAfter,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ColdRacks {
+    #[command(flatten)]
+    pub(crate) master: Master,
+    /// The racks that may be lost at once, or `auto` for as many as copies survive
+    #[arg(value_parser = parse_losses)]
+    pub(crate) racks: Losses,
+}
+
+/// A number of losses, or `None` for the default.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Losses(pub(crate) Option<u32>);
+
+fn parse_age(text: &str) -> Result<ColdAfter, String> {
+    match text.trim().to_lowercase().as_str() {
+        "auto" => Ok(ColdAfter::Auto),
+        "never" => Ok(ColdAfter::Never),
+        // A bare number would count as seconds, and code everything.
+        bare if bare.parse::<f64>().is_ok_and(|number| number != 0.0) => {
+            Err(format!("add a unit, as in {bare}d"))
+        }
+        _ if let Some(why) = mistaken_for_months(text, f64::MAX) => Err(why),
+        _ => parse_duration(text)
+            .map(ColdAfter::Age)
+            .map_err(|error| format!("{error}; or write `auto` or `never`")),
+    }
+}
+
+fn parse_losses(text: &str) -> Result<Losses, &'static str> {
+    match text.trim() {
+        "auto" => Ok(Losses(None)),
+        number => number
+            .parse()
+            .map(|number| Losses(Some(number)))
+            .map_err(|_| "write a whole number, or `auto`"),
+    }
+}
+
+pub(super) fn parse_rule(text: &str) -> Result<ColdRule, &'static str> {
+    match text.trim().to_lowercase().as_str() {
+        "auto" => Ok(ColdRule::Auto),
+        "now" => Ok(ColdRule::Now),
+        "never" => Ok(ColdRule::Never),
+        _ => Err(
+            "write `never`, `now` or `auto`; `dfs cold after` sets an age for the whole cluster",
+        ),
+    }
 }

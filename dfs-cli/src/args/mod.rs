@@ -1,56 +1,47 @@
 //! The command line of `dfs`: the list of commands, with one file for each group's arguments.
 
-mod authority;
 mod cluster;
-mod cold;
 mod examples;
 mod files;
 mod help;
-mod history;
 mod kubernetes;
 mod local;
 mod machines;
 mod master;
-mod masters;
 mod offsite;
 mod parse;
-mod synonyms;
+mod snapshots;
 mod tools;
-mod transfer;
 mod trust;
-mod up;
 mod volumes;
 
-pub(crate) use authority::{Authority, AuthorityExport, AuthorityIssuer};
 pub(crate) use cluster::{
-    Backup, Check, Console, Minion, MinionDrain, MinionNamed, MinionRemove, Restore, Status, Top,
+    Backup, Check, Cold, Console, MasterNamed, Masters, Minion, MinionDrain, MinionNamed,
+    MinionRemove, Restore, Status, Top,
 };
-pub(crate) use cold::Cold;
 pub(crate) use examples::{Example, examples_of};
 pub(crate) use files::{
-    Du, Grouping, Ls, Named, Policy, PolicySet, Quota, QuotaList, QuotaRemove, QuotaSet, Shown,
-};
-pub(crate) use history::{
-    CloneTree, Diff, History, Snapshot, SnapshotCreate, SnapshotRemove, Undo,
+    Cat, CopyOptions, Du, Get, Grouping, Ls, Named, Policy, PolicySet, Put, Quota, QuotaList,
+    QuotaRemove, QuotaSet, RemoveOptions, Rm, Shown,
 };
 pub(crate) use kubernetes::Kubernetes;
-pub(crate) use local::{Conflicts, Mount, Mounts, Reload, Settle, SyncMount, Umount};
+pub(crate) use local::{Conflicts, Down, Mount, Mounts, Reload, Settle, SyncMount, Umount, Up};
 pub(crate) use machines::{
     Away, CanStop, Disk, DiskAdd, DiskDrain, DiskList, DiskNamed, DiskRemove, Events, MachineList,
     MachineNamed, Machines, Reserving, Retire, Run,
 };
 pub(crate) use master::Master;
-pub(crate) use masters::{MasterNamed, Masters};
 pub(crate) use offsite::{
     Offsite, OffsiteInit, OffsiteJoin, OffsiteRestore, OffsiteRun, OffsiteSchedule,
 };
-pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
-pub(crate) use transfer::{Cat, CopyOptions, Get, Put, RemoveOptions, Rm};
-pub(crate) use trust::{
-    Guest, Identity, IdentityAdd, IdentityConfirm, IdentitySet, Init, Invite, Join, Listing,
-    Machine, Revoke, Rights,
+pub(crate) use snapshots::{
+    CloneTree, Diff, History, Snapshot, SnapshotCreate, SnapshotRemove, Undo,
 };
-pub(crate) use up::{Down, Up};
+pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
+pub(crate) use trust::{
+    Authority, AuthorityExport, AuthorityIssuer, Guest, Identity, IdentityAdd, IdentityConfirm,
+    IdentitySet, Init, Invite, Join, Listing, Machine, Revoke, Rights,
+};
 pub(crate) use volumes::{Volumes, VolumesEnable, VolumesImport, VolumesRestore};
 
 #[cfg(test)]
