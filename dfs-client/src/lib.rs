@@ -27,7 +27,7 @@ pub use call::Call;
 pub use dfs_host::journal::Journal;
 pub use dfs_proto::wire::Keyring;
 pub use error::{Error, HandoverError};
-pub use file::{PastFile, Seek, Waiting};
+pub use file::{Seek, SnapshotFile, Waiting};
 pub use fs::{
     Dfs,
     cache_grant::{CacheGrant, FoundAcl, Kept, absence},

@@ -9,7 +9,7 @@ use dfs_host::report::{count, moment};
 use dfs_proto::{
     activity::{Period, Point, Series},
     name::Name,
-    service::{Condition, Facts, PastEntry, Usage},
+    service::{Condition, Facts, SnapshotEntry, Usage},
     time::Timestamp,
 };
 use maud::{Markup, html};
@@ -121,7 +121,7 @@ pub struct Tree {
 #[derive(Clone, Debug, Default)]
 pub struct Removed {
     /// The removed names that a snapshot still has.
-    pub entries: Vec<PastEntry>,
+    pub entries: Vec<SnapshotEntry>,
     /// Whether the search has stopped before the last name.
     pub is_partial: bool,
     /// The first present subdirectories.

@@ -10,7 +10,7 @@ use chrono::{
 };
 use dfs_proto::{
     error::FsError,
-    service::PastDirectory,
+    service::SnapshotDirectory,
     time::{NANOS_PER_SECOND, Timestamp, as_of},
 };
 use std::ops::RangeInclusive;
@@ -43,8 +43,11 @@ pub fn parse_instant(text: &str, now: Timestamp) -> Result<Option<Timestamp>, Ti
 }
 
 /// Selects a snapshot by its name, or the last one up to a [`snapshot_time`].
-pub fn select<'a>(all: &'a [PastDirectory], at: &str) -> Result<&'a PastDirectory, FsError> {
-    let is_named = |one: &&PastDirectory| {
+pub fn select<'a>(
+    all: &'a [SnapshotDirectory],
+    at: &str,
+) -> Result<&'a SnapshotDirectory, FsError> {
+    let is_named = |one: &&SnapshotDirectory| {
         one.names
             .iter()
             .any(|name| name.as_bytes() == at.as_bytes())

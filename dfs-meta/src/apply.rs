@@ -357,7 +357,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         Act::Machines(change) => machines::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Cold(change) => cold::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Trust(actor, change) => identity::apply(txn, now, actor, change).map(Outcome::Audited),
-        Act::History(change) => snapshots::apply(txn, now, change).map(|()| Outcome::Done),
+        Act::Snapshots(change) => snapshots::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Job(token, step) => turns::apply(txn, now, *token, step).map(|()| Outcome::Done),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
         Act::Change { .. } | Act::Batch(..) | Act::Hold(..) => unreachable!("these have tickets"),

@@ -16,7 +16,7 @@ pub use crate::{
     identity::TrustChange,
     machines::MachinesChange,
     quota::defaults::QuotaRuleChange,
-    snapshots::{HistoryChange, turns::JobStep},
+    snapshots::{SnapshotChange, turns::JobStep},
     tables::{
         level::Level,
         rows::{PositionRow as Position, UseId, Wants},
@@ -244,7 +244,7 @@ pub enum Act {
     /// Applies a session's deferred changes, all or none. Returns `Changed` with `Committed`.
     Batch(Ticket, Vec<Deferred>),
     /// Changes snapshots or old versions, or advances an undo. Returns `Done`.
-    History(HistoryChange),
+    Snapshots(SnapshotChange),
     /// Marks a silent session as dormant (`true`), or as awake again. Returns `Done`.
     Dormant(SessionId, bool),
     /// Records that a session uses short leases. Returns `Done`.
@@ -442,11 +442,11 @@ impl Command {
             Act::Change { change, .. } => {
                 matches!(change, Change::Sync | Change::Commit { durable: true, .. })
             }
-            Act::History(change) => {
+            Act::Snapshots(change) => {
                 matches!(
                     change,
-                    HistoryChange::Snapshot | HistoryChange::Retain(_) | HistoryChange::Pin(_)
-                ) || matches!(change, HistoryChange::Space(change) if change.is_setting())
+                    SnapshotChange::Snapshot | SnapshotChange::Retain(_) | SnapshotChange::Pin(_)
+                ) || matches!(change, SnapshotChange::Space(change) if change.is_setting())
             }
             // The next leader must wait for the leases that the session is about to get.
             Act::Dormant(_, dormant) => !dormant,

@@ -13,7 +13,7 @@ use crate::{
 use dfs_host::settings::show_bytes;
 use dfs_proto::{
     attr::FileKind,
-    service::{PastEntry, Subject},
+    service::{SnapshotEntry, Subject},
 };
 use serde_json::Value;
 use std::io::Write;
@@ -39,7 +39,7 @@ pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(),
     if entries.is_empty() {
         return print(out, format!("{}: no snapshot has {none}", target.shown));
     }
-    for PastEntry {
+    for SnapshotEntry {
         name,
         attr,
         snapshot,
@@ -62,7 +62,7 @@ pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(),
     print(out, table.render().trim_end())
 }
 
-fn as_json(entry: &PastEntry) -> Value {
+fn as_json(entry: &SnapshotEntry) -> Value {
     let mut object = attr::as_json(&entry.attr);
     object["name"] = verbatim(entry.name.as_bytes()).into();
     object["snapshot_unix_s"] = entry.snapshot.seconds.into();
@@ -76,7 +76,7 @@ fn as_json(entry: &PastEntry) -> Value {
 async fn all(
     target @ Target { admin, shown, .. }: &Target,
     subject: &Subject,
-) -> Result<Vec<PastEntry>, Failure> {
+) -> Result<Vec<SnapshotEntry>, Failure> {
     let (mut entries, mut after) = (Vec::new(), None);
     loop {
         let asker = target.asker(subject);

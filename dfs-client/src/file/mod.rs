@@ -36,5 +36,5 @@ pub(crate) use load::Use;
 pub(crate) use locks::is_locked;
 pub use seek::Seek;
 pub(crate) use send::ignore_quota_error;
-pub use snapshots::PastFile;
+pub use snapshots::SnapshotFile;
 pub(crate) use state::File;

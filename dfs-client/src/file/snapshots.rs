@@ -15,7 +15,7 @@ use bytes::Bytes;
 use dfs_proto::{
     attr::Attr,
     extent::FileRange,
-    service::{PastAnswer, PastQuery, PastRequest},
+    service::{SnapshotAnswer, SnapshotQuery, SnapshotRequest},
     view::View,
 };
 use parking_lot::Mutex;
@@ -23,15 +23,15 @@ use std::{fmt, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// An open file of a snapshot. Its bytes never change, but their blocks may move.
-pub struct PastFile {
+pub struct SnapshotFile {
     core: Arc<Core>,
-    request: PastRequest,
+    request: SnapshotRequest,
     attr: Attr,
     content: Mutex<Content>,
     window: Mutex<Window>,
 }
 
-impl fmt::Debug for PastFile {
+impl fmt::Debug for SnapshotFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -41,24 +41,27 @@ impl fmt::Debug for PastFile {
     }
 }
 
-async fn view(core: &Core, request: &PastRequest, query: PastQuery) -> Result<View, Error> {
+async fn view(core: &Core, request: &SnapshotRequest, query: SnapshotQuery) -> Result<View, Error> {
     match core
         .master
-        .past(&PastRequest {
+        .past(&SnapshotRequest {
             query,
             ..request.clone()
         })
         .await?
     {
-        PastAnswer::View(view) => Ok(view),
+        SnapshotAnswer::View(view) => Ok(view),
         _ => Err(Error::Unfitting("to a view of the past".to_owned())),
     }
 }
 
-impl PastFile {
-    pub(crate) async fn open(core: &Arc<Core>, request: PastRequest) -> Result<PastFile, Error> {
-        let View { attr, content } = view(core, &request, PastQuery::Open).await?;
-        Ok(PastFile {
+impl SnapshotFile {
+    pub(crate) async fn open(
+        core: &Arc<Core>,
+        request: SnapshotRequest,
+    ) -> Result<SnapshotFile, Error> {
+        let View { attr, content } = view(core, &request, SnapshotQuery::Open).await?;
+        Ok(SnapshotFile {
             window: core.window(),
             content: Mutex::new(Content::of(content, &attr)),
             core: core.clone(),
@@ -73,7 +76,7 @@ impl PastFile {
     }
 
     async fn locate(&self, from: u64) -> Result<(), Error> {
-        let more = view(&self.core, &self.request, PastQuery::View(from))
+        let more = view(&self.core, &self.request, SnapshotQuery::View(from))
             .await?
             .content;
         match (&mut *self.content.lock(), more) {

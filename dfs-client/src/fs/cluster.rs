@@ -3,7 +3,7 @@
 
 use crate::{
     error::Error,
-    file::PastFile,
+    file::SnapshotFile,
     fs::Dfs,
     link::{ActivitySource, ask},
 };
@@ -12,7 +12,7 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     mount::MountHealth,
-    service::{PastAnswer, PastRequest},
+    service::{SnapshotAnswer, SnapshotRequest},
     volume::{Standing, Tenure, VolumeCall},
 };
 use futures::{StreamExt, TryStreamExt, stream};
@@ -50,13 +50,13 @@ impl Dfs {
 
 impl Dfs {
     /// Asks about a path in a snapshot.
-    pub async fn past(&self, request: &PastRequest) -> Result<PastAnswer, Error> {
+    pub async fn past(&self, request: &SnapshotRequest) -> Result<SnapshotAnswer, Error> {
         self.core.master.past(request).await
     }
 
     /// Opens the file or symbolic link of a request. Its query does not count.
-    pub async fn open_past(&self, request: PastRequest) -> Result<PastFile, Error> {
-        PastFile::open(&self.core, request).await
+    pub async fn open_past(&self, request: SnapshotRequest) -> Result<SnapshotFile, Error> {
+        SnapshotFile::open(&self.core, request).await
     }
 
     /// Replaces the snapshots that must not expire. They stay pinned while the returned session lasts.

@@ -2,7 +2,7 @@
 
 use super::{
     cluster::Remote,
-    session::{Past, Session, Threads, new_remover},
+    session::{Session, Snapshot, Threads, new_remover},
 };
 use crate::{fs::Dfs, settings::Settings};
 use dfs_host::{
@@ -122,7 +122,7 @@ impl Connection {
         };
         if let Some(text) = &options.at {
             let session = &connection.root.session;
-            let past = Past::new(session, text)?;
+            let past = Snapshot::new(session, text)?;
             session.past.get_or_init(|| past);
         }
         Ok(connection)

@@ -7,7 +7,7 @@ use super::{
     tree::{Directory, Metadata, check_regular, unless},
 };
 use crate::{
-    file::PastFile,
+    file::SnapshotFile,
     fs::{handle::OpenFile, open::OpenHow},
 };
 use bytes::Bytes;
@@ -54,7 +54,7 @@ pub enum Mode {
 /// A file of the present, or of a snapshot.
 enum Handle {
     Present(Arc<OpenFile>),
-    Past(Box<PastFile>),
+    Snapshot(Box<SnapshotFile>),
 }
 
 /// An open file. It stays the same file if its path changes.
@@ -95,7 +95,7 @@ impl File {
         }
         if let (Some(past), Mode::Read) = (at.past.get(), mode) {
             let file = past.open(at, parent.inode, &name)?;
-            return Ok(File::of(connection, Handle::Past(file.into()), mode));
+            return Ok(File::of(connection, Handle::Snapshot(file.into()), mode));
         }
         let handle = match mode {
             Mode::Read => parent.open_to_read(&name)?.file,
@@ -144,7 +144,7 @@ impl File {
     fn present(&self) -> Result<&Arc<OpenFile>> {
         match &self.handle {
             Handle::Present(file) => Ok(file),
-            Handle::Past(_) => Err(Errno::EROFS.into()),
+            Handle::Snapshot(_) => Err(Errno::EROFS.into()),
         }
     }
 
@@ -160,7 +160,7 @@ impl File {
         let dfs = &self.connection.root.session.dfs;
         match &self.handle {
             Handle::Present(file) => dfs.try_getattr(file.inode()).map(Metadata),
-            Handle::Past(file) => Some(Metadata(file.attr().clone())),
+            Handle::Snapshot(file) => Some(Metadata(file.attr().clone())),
         }
     }
 
@@ -168,7 +168,7 @@ impl File {
     pub fn ino(&self) -> u64 {
         match &self.handle {
             Handle::Present(file) => file.inode().0,
-            Handle::Past(file) => file.attr().inode.0,
+            Handle::Snapshot(file) => file.attr().inode.0,
         }
     }
 
@@ -178,7 +178,7 @@ impl File {
         let (at, part) = (&self.connection.root.session, part(len, offset)?);
         match &self.handle {
             Handle::Present(file) => at.wait(file.read(offset, part)),
-            Handle::Past(file) => at.wait(file.read(offset, part)),
+            Handle::Snapshot(file) => at.wait(file.read(offset, part)),
         }
     }
 

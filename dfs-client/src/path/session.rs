@@ -88,7 +88,7 @@ pub struct Session {
     pub(super) remover: Remover,
     pub(super) threads: Threads,
     /// The snapshot that the session shows instead of the present. It is set before the first call.
-    pub(super) past: OnceLock<Past>,
+    pub(super) past: OnceLock<Snapshot>,
     /// The calls that have begun, and those that have ended.
     calls: [AtomicU64; 2],
 }
@@ -179,7 +179,7 @@ fn this_umask() -> u16 {
 }
 
 /// One snapshot, and the paths that a session has found in it.
-pub(super) struct Past {
+pub(super) struct Snapshot {
     /// A spelling that means only this snapshot.
     pub(super) name: String,
     pub(super) snapshot: u32,

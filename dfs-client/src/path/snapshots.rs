@@ -2,8 +2,8 @@
 //!
 //! The master answers by path, and checks the user's permissions both then and now (H6).
 
-use super::session::{Past, Session};
-use crate::{error::Error, file::PastFile};
+use super::session::{Session, Snapshot};
+use crate::{error::Error, file::SnapshotFile};
 use dfs_host::{
     clock::{Clock, SystemClock},
     report::snapshot_time,
@@ -13,7 +13,7 @@ use dfs_proto::{
     attr::{Attr, FileKind},
     id::InodeId,
     name::Name,
-    service::{Asker, PastAnswer, PastDirectory, PastQuery, PastRequest},
+    service::{Asker, SnapshotAnswer, SnapshotDirectory, SnapshotQuery, SnapshotRequest},
     view::Entry,
 };
 use lru::LruCache;
@@ -32,15 +32,15 @@ const FOUND_MAX: NonZeroUsize = NonZeroUsize::new(32_768).expect("is not 0");
 const FOUND_TERM: Duration = Duration::from_secs(60);
 
 /// A spelling that means only this snapshot, at any later time. No snapshot's name has a slash.
-pub(super) fn exact_name(one: &PastDirectory) -> String {
+pub(super) fn exact_name(one: &SnapshotDirectory) -> String {
     format!("{}/{}", snapshot_time(one.time), one.snapshot)
 }
 
 /// Finds the snapshot for a name, a time or an [`exact_name`].
-pub(super) fn find(at: &Session, text: &str) -> Result<PastDirectory> {
+pub(super) fn find(at: &Session, text: &str) -> Result<SnapshotDirectory> {
     let invalid = |why: String| io::Error::new(ErrorKind::InvalidInput, why);
-    let request = request(at, 0, Vec::new(), PastQuery::Snapshots);
-    let PastAnswer::Snapshots(all) = at.wait(at.dfs.past(&request))? else {
+    let request = request(at, 0, Vec::new(), SnapshotQuery::Snapshots);
+    let SnapshotAnswer::Snapshots(all) = at.wait(at.dfs.past(&request))? else {
         return Err(unfitting());
     };
     if text.contains('/') {
@@ -61,8 +61,8 @@ pub(super) fn find(at: &Session, text: &str) -> Result<PastDirectory> {
         .map_err(|why| invalid(why.to_string()))
 }
 
-fn request(at: &Session, snapshot: u32, path: Vec<Name>, query: PastQuery) -> PastRequest {
-    PastRequest {
+fn request(at: &Session, snapshot: u32, path: Vec<Name>, query: SnapshotQuery) -> SnapshotRequest {
+    SnapshotRequest {
         asker: Asker {
             user: at.user.clone(),
             is_privileged: at.user.uid == 0,
@@ -80,16 +80,16 @@ fn unfitting() -> io::Error {
     Error::Unfitting("to a question about the past".to_owned()).into()
 }
 
-impl Past {
+impl Snapshot {
     /// Selects a snapshot, and pins it.
-    pub(super) fn new(at: &Session, text: &str) -> Result<Past> {
+    pub(super) fn new(at: &Session, text: &str) -> Result<Snapshot> {
         let found = find(at, text)?;
         let name = exact_name(&found);
         let root = Attr {
             inode: InodeId::ROOT,
             ..found.attr
         };
-        let past = Past {
+        let past = Snapshot {
             name,
             snapshot: found.snapshot,
             pinned_by: Mutex::default(),
@@ -122,8 +122,8 @@ impl Past {
         &self,
         at: &Session,
         (directory, name): (InodeId, Option<&Name>),
-        query: PastQuery,
-    ) -> Result<PastRequest> {
+        query: SnapshotQuery,
+    ) -> Result<SnapshotRequest> {
         self.pin(at)?;
         let (mut path, _) = self.directory(directory)?;
         path.extend(name.cloned());
@@ -152,8 +152,8 @@ impl Past {
         if let Some((_, attr)) = known.filter(|(since, _)| at.dfs.now() < *since + FOUND_TERM) {
             return Ok(attr);
         }
-        let request = self.about(at, (directory, Some(name)), PastQuery::Stat)?;
-        let PastAnswer::Attr(attr) = at.wait(at.dfs.past(&request))? else {
+        let request = self.about(at, (directory, Some(name)), SnapshotQuery::Stat)?;
+        let SnapshotAnswer::Attr(attr) = at.wait(at.dfs.past(&request))? else {
             return Err(unfitting());
         };
         self.learn(at, (directory, name), &attr).map(|()| attr)
@@ -163,8 +163,8 @@ impl Past {
     pub(super) fn entries(&self, at: &Session, directory: InodeId) -> Result<Vec<Entry>> {
         let (mut entries, mut after) = (Vec::new(), None);
         loop {
-            let request = self.about(at, (directory, None), PastQuery::List(after))?;
-            let PastAnswer::Page(page, next) = at.wait(at.dfs.past(&request))? else {
+            let request = self.about(at, (directory, None), SnapshotQuery::List(after))?;
+            let SnapshotAnswer::Page(page, next) = at.wait(at.dfs.past(&request))? else {
                 return Err(unfitting());
             };
             for one in page {
@@ -187,8 +187,13 @@ impl Past {
     }
 
     /// Opens a file, or a symbolic link, whose content is its target.
-    pub(super) fn open(&self, at: &Session, directory: InodeId, name: &Name) -> Result<PastFile> {
-        let request = self.about(at, (directory, Some(name)), PastQuery::Open)?;
+    pub(super) fn open(
+        &self,
+        at: &Session,
+        directory: InodeId,
+        name: &Name,
+    ) -> Result<SnapshotFile> {
+        let request = self.about(at, (directory, Some(name)), SnapshotQuery::Open)?;
         at.wait(at.dfs.open_past(request))
     }
 }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     record::{Record, Subdir, Terms},
-    requests::{answer::Answers, root::Root, snapshots::Past},
+    requests::{answer::Answers, root::Root, snapshots::Snapshots},
     settings::Settings,
     top,
 };
@@ -170,7 +170,7 @@ impl<'a> Heir<'a> {
         } = self;
         let settings = &process.settings;
         let records: Vec<Record> = journal.read().map_err(HandoverError::from)?;
-        let inherit_past = Past::records(&journal).map_err(HandoverError::from)?;
+        let inherit_past = Snapshots::records(&journal).map_err(HandoverError::from)?;
         let unsent = process.unsent_folder(point.dir());
         let resumed = self.client.resume_unless(unsent, stopped).await?;
         let resumption = summarize(&resumed);

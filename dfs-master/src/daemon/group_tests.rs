@@ -10,7 +10,7 @@ use dfs_host::{
 };
 use dfs_meta::{
     apply::Storage,
-    command::{Act, HistoryChange},
+    command::{Act, SnapshotChange},
     tables::txn::MemoryTables,
 };
 use dfs_proto::{
@@ -104,8 +104,8 @@ async fn leader(masters: &[Master]) -> Arc<Leader> {
 
 /// Logs a change, and returns an index that includes it.
 async fn change(leader: &Leader, minutes: u32) -> u64 {
-    let retain = HistoryChange::Retain(Retention::of(minutes.try_into().unwrap(), 1, 1));
-    leader.snapshots.change_history(retain).await.unwrap();
+    let retain = SnapshotChange::Retain(Retention::of(minutes.try_into().unwrap(), 1, 1));
+    leader.snapshots.change_snapshots(retain).await.unwrap();
     leader.host.group.applied()
 }
 
@@ -316,8 +316,8 @@ async fn m2_changes_apply_in_order_across_a_silence_of_the_majority() {
     let mut changing = Vec::new();
     for minutes in 3..12 {
         pace.tick().await;
-        let retain = HistoryChange::Retain(Retention::of(minutes, 1, 1));
-        let act = Act::History(retain);
+        let retain = SnapshotChange::Retain(Retention::of(minutes, 1, 1));
+        let act = Act::Snapshots(retain);
         changing.push(leader.snapshots.proposer.submit(act).await.unwrap());
     }
     drop(frozen);
@@ -365,8 +365,8 @@ async fn a_deposed_leader_drops_its_uncommitted_entries_and_keeps_its_successors
     let (mut masters, first) = group("deposed").await;
     masters[1].cut_power().await;
     masters[2].cut_power().await;
-    let retain = HistoryChange::Retain(Retention::of(2, 1, 1));
-    let orphan = first.snapshots.change_history(retain);
+    let retain = SnapshotChange::Retain(Retention::of(2, 1, 1));
+    let orphan = first.snapshots.change_snapshots(retain);
     let _ = first.term.ended.run_until_cancelled(orphan).await;
     masters[0].cut_power().await;
     masters[1].start(&[]).await;

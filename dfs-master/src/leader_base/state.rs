@@ -129,7 +129,7 @@ impl Leadership {
             | Act::Compaction { .. }
             | Act::Marks(_)
             | Act::Backup(_)
-            | Act::History(_) => paged::rehearsed(&self.reader, self.proposer.now(), act).await?,
+            | Act::Snapshots(_) => paged::rehearsed(&self.reader, self.proposer.now(), act).await?,
             act => act,
         };
         match self.proposer.propose(act).await? {

@@ -5,7 +5,7 @@ use dfs_host::report::Problem;
 use dfs_meta::{
     snapshots::space::path_of,
     tables::{
-        rows::{EpochTimesRow, FactsRow, HistoryRow, PinsRow},
+        rows::{EpochTimesRow, FactsRow, PinsRow, SnapshotsRow},
         txn::Rows,
     },
 };
@@ -105,7 +105,7 @@ fn unreadable_past(leader: &Leader) -> Option<Alarm> {
 /// The note about a clock that is behind recent times in the tables. Either of them may be wrong.
 fn clock_behind(leader: &Leader) -> Option<Alarm> {
     let (view, (count, term)) = (leader.reader.view_tables(), CLOCK_WITNESSES);
-    let history: HistoryRow = view.row(()).ok()?.unwrap_or_default();
+    let history: SnapshotsRow = view.row(()).ok()?.unwrap_or_default();
     let epochs: EpochTimesRow = view.row(()).ok()?.unwrap_or_default();
     let is_new = leader.host.clock.monotonic() < leader.since + term;
     let starts = epochs.0.iter().rev().take(2).filter(|_| is_new);

@@ -31,8 +31,8 @@ use dfs_proto::{
         Admin, Asker, BlockRecord, CauseSpace, ClusterEvent, ColdRule, ColdSetting, Condition,
         DiffPage, DiffRequest, DirectorySpace, EVENTS_PER_ANSWER_MAX, Erasing, Eviction, Fact,
         Facts, Fleet, GroupStatus, Hindrances, Holders, LastCopies, Leave, LossCursor, LostFiles,
-        Offsite, OffsiteChange, OffsiteDetails, PastEntries, PolicyStatus, QuotaRule, QuotaStatus,
-        Removals, Retention, SnapshotSpace, Snapshots, Status, Subject, TablesCheck,
+        Offsite, OffsiteChange, OffsiteDetails, PolicyStatus, QuotaRule, QuotaStatus, Removals,
+        Retention, SnapshotEntries, SnapshotSpace, Snapshots, Status, Subject, TablesCheck,
         TablesCheckRequest, UndoAnswer, UndoRequest, UsagePart, UsageRequest, Wanted,
     },
     session::BadReplica,
@@ -263,7 +263,7 @@ impl Admin for AdminService {
         asker: Asker,
         subject: Subject,
         after: Option<Name>,
-    ) -> Result<PastEntries, FsError> {
+    ) -> Result<SnapshotEntries, FsError> {
         requests::list(&self.leader.snapshots, &asker, &subject, after).await
     }
 

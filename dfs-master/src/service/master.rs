@@ -18,7 +18,7 @@ use dfs_proto::{
     extent::FileRange,
     id::{BlockId, InodeId, SessionId},
     name::Name,
-    service::{Master, PastAnswer, PastRequest, Taken},
+    service::{Master, SnapshotAnswer, SnapshotRequest, Taken},
     session::{
         BadReplica, Events, Holdings, LockHeld, LockWish, Notices, SessionGrant, SessionHello,
         SpaceGrant, SpaceRequest, Watch,
@@ -127,8 +127,8 @@ impl Master for MasterService {
         self,
         _: Context,
         session: SessionId,
-        request: PastRequest,
-    ) -> Result<Logged<PastAnswer>, FsError> {
+        request: SnapshotRequest,
+    ) -> Result<Logged<SnapshotAnswer>, FsError> {
         self.read_past(session, request).await
     }
 

@@ -7,7 +7,7 @@ use dfs_proto::{
     change::Logged,
     error::FsError,
     id::SessionId,
-    service::{PastAnswer, PastQuery, PastRequest},
+    service::{SnapshotAnswer, SnapshotQuery, SnapshotRequest},
     view::Content,
 };
 
@@ -16,8 +16,8 @@ impl MasterService {
     pub(super) async fn read_past(
         &self,
         session: SessionId,
-        request: PastRequest,
-    ) -> Result<Logged<PastAnswer>, FsError> {
+        request: SnapshotRequest,
+    ) -> Result<Logged<SnapshotAnswer>, FsError> {
         let answered = self.read(
             session,
             |view| read::answer(view, &request),
@@ -37,7 +37,7 @@ impl MasterService {
             quota,
             answer,
         };
-        if let (PastQuery::Open, PastAnswer::View(view)) = (&request.query, &logged.answer)
+        if let (SnapshotQuery::Open, SnapshotAnswer::View(view)) = (&request.query, &logged.answer)
             && let Content::Extents(layout) = &view.content
         {
             let (mut counted, mut from) = (read::stored_in(layout), layout.until);

@@ -6,7 +6,7 @@
 use super::state::{Claim, Purpose, SnapshotState};
 use crate::space::{INODE_BYTES_MIN, Room};
 use dfs_meta::{
-    command::{Act, HistoryChange, JobStep},
+    command::{Act, JobStep, SnapshotChange},
     reader::Reader,
     snapshots::{
         Restore, job, partial_name,
@@ -110,10 +110,10 @@ impl Runner<'_> {
         let act = match self.claim.purpose == Purpose::Alone {
             false => Act::Job(self.token, step),
             true => match step.alone() {
-                Some(HistoryChange::Pin(change)) => {
+                Some(SnapshotChange::Pin(change)) => {
                     return self.snapshots.change_pins(change).await;
                 }
-                Some(change) => Act::History(change),
+                Some(change) => Act::Snapshots(change),
                 None => return Ok(()),
             },
         };

@@ -4,7 +4,7 @@ use super::state::SnapshotState;
 use crate::folder;
 use dfs_host::report::{Problem, is_snapshot_time};
 use dfs_meta::{
-    command::HistoryChange,
+    command::SnapshotChange,
     reader::Reader,
     snapshots::pins::{self, PinChange},
     tables::{rows::PinsRow, txn::Rows},
@@ -36,7 +36,7 @@ impl SnapshotState {
     /// Logs a change.
     pub async fn change_pins(&self, change: PinChange) -> Result<(), FsError> {
         self.raise_format()?;
-        self.change_history(HistoryChange::Pin(change)).await
+        self.change_snapshots(SnapshotChange::Pin(change)).await
     }
 
     fn raise_format(&self) -> Result<(), FsError> {

@@ -8,7 +8,7 @@ use dfs_host::{
     task, threads,
 };
 use dfs_meta::{
-    command::{Act, HistoryChange},
+    command::{Act, SnapshotChange},
     reader::Reader,
     snapshots::{
         diff::{Comparison, PRESENT, Side},
@@ -23,7 +23,7 @@ use dfs_proto::{
     name::Name,
     service::{
         Alarm, Asker, CauseSpace, DiffPage, DiffRequest, DiffSide, Difference, DirectorySpace,
-        Erased, Erasing, PastEntries, RETAINED_MAX, Retention, Subject,
+        Erased, Erasing, RETAINED_MAX, Retention, SnapshotEntries, Subject,
     },
     time::Timestamp,
 };
@@ -49,7 +49,7 @@ pub(super) fn unavailable(error: impl ToString) -> FsError {
 /// Takes a snapshot after the mounts have sent their deferred changes.
 pub(crate) async fn take_snapshot(snapshots: &SnapshotState) -> Result<(), FsError> {
     snapshots.sessions.drain_all().await?;
-    snapshots.change_history(HistoryChange::Snapshot).await
+    snapshots.change_snapshots(SnapshotChange::Snapshot).await
 }
 
 pub(super) async fn lock(snapshots: &SnapshotState) -> Result<OwnedMutexGuard<()>, FsError> {
@@ -80,11 +80,11 @@ pub(crate) async fn set_retention(
     }
     let _lock = lock(snapshots).await?;
     snapshots
-        .change_history(HistoryChange::Retain(retention))
+        .change_snapshots(SnapshotChange::Retain(retention))
         .await?;
     tracing::info!(%retention, "the retention of snapshots was set");
     snapshots
-        .change_history(HistoryChange::Expire(retention))
+        .change_snapshots(SnapshotChange::Expire(retention))
         .await
 }
 
@@ -94,7 +94,7 @@ pub(crate) async fn list(
     asker: &Asker,
     subject: &Subject,
     mut after: Option<Name>,
-) -> Result<PastEntries, FsError> {
+) -> Result<SnapshotEntries, FsError> {
     let (asker, Subject { directory, name }) = (asker.clone(), subject.clone());
     let listed = snapshots.scan(move |reader| {
         if let Some(name) = &name {
@@ -112,7 +112,7 @@ pub(crate) async fn list(
             // A page ends at a listed name, because the user may not be allowed to learn another.
             if after.is_none() || !entries.is_empty() {
                 let next = after.and(entries.last().map(|last| last.name.clone()));
-                return Ok(PastEntries { entries, next });
+                return Ok(SnapshotEntries { entries, next });
             }
         }
     });
@@ -151,7 +151,7 @@ async fn forget(
                 Step::Delete(keys) if keys.is_empty() => {}
                 Step::Delete(keys) => {
                     snapshots
-                        .change_history(HistoryChange::Forget(keys))
+                        .change_snapshots(SnapshotChange::Forget(keys))
                         .await?
                 }
                 Step::Trim => drop(snapshots.act(TRIM).await?),
@@ -254,8 +254,11 @@ pub(crate) async fn exclude(
     directory: InodeId,
     is_excluded: bool,
 ) -> Result<(), FsError> {
-    let change = HistoryChange::Space(SpaceChange::Exclude(directory, is_excluded));
-    snapshots.sessions.change_rule(Act::History(change)).await?;
+    let change = SnapshotChange::Space(SpaceChange::Exclude(directory, is_excluded));
+    snapshots
+        .sessions
+        .change_rule(Act::Snapshots(change))
+        .await?;
     tracing::info!(%directory, is_excluded, "a snapshot policy was changed");
     count_at_once(&snapshots.space).await;
     Ok(())

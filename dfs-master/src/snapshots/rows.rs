@@ -4,14 +4,14 @@ use super::state::SnapshotState;
 use crate::{sessions::stuck, space::Room};
 use dfs_host::report::evicted;
 use dfs_meta::{
-    command::{Act, HistoryChange},
+    command::{Act, SnapshotChange},
     snapshots::{
         pins::PinChange,
         retention::{LOW_PERCENT, PAUSE_PERCENT},
         space::{SpaceChange, path_of},
     },
     tables::{
-        rows::{EraRow, HistoryRow, SnapshotSpaceRow, UndoRow},
+        rows::{EraRow, SnapshotSpaceRow, SnapshotsRow, UndoRow},
         txn::Rows,
     },
 };
@@ -23,11 +23,11 @@ use dfs_proto::{
 
 impl SnapshotState {
     /// Logs a change of the history.
-    pub async fn change_history(&self, change: HistoryChange) -> Result<(), FsError> {
+    pub async fn change_snapshots(&self, change: SnapshotChange) -> Result<(), FsError> {
         let takes_snapshot = matches!(
             change,
-            HistoryChange::Snapshot
-                | HistoryChange::Pin(
+            SnapshotChange::Snapshot
+                | SnapshotChange::Pin(
                     PinChange::Name(_)
                         | PinChange::Clone(Some((_, true)))
                         | PinChange::Offsite(OffsiteChange::Begin(..))
@@ -39,16 +39,16 @@ impl SnapshotState {
             false => None,
         };
         // An automatic snapshot still protects all other files.
-        if let (Some((_, unreplayed)), HistoryChange::Pin(_)) = (&paused, &change)
+        if let (Some((_, unreplayed)), SnapshotChange::Pin(_)) = (&paused, &change)
             && let Some(session) = unreplayed.first()
         {
             return Err(stuck(*session));
         }
-        self.act(Act::History(change)).await.map(drop)
+        self.act(Act::Snapshots(change)).await.map(drop)
     }
 
     /// The retained snapshots and the era after them.
-    pub fn history_rows(&self) -> Result<(HistoryRow, EraRow), FsError> {
+    pub fn history_rows(&self) -> Result<(SnapshotsRow, EraRow), FsError> {
         let view = self.reader.view_tables();
         Ok((
             view.row(())?.unwrap_or_default(),
@@ -75,7 +75,7 @@ impl SnapshotState {
 
     /// Logs a change about the space of old contents.
     pub async fn change_space(&self, change: SpaceChange) -> Result<(), FsError> {
-        self.change_history(HistoryChange::Space(change)).await
+        self.change_snapshots(SnapshotChange::Space(change)).await
     }
 
     /// Records an eviction before it begins, so that no crash hides it.

@@ -7,12 +7,12 @@ use super::{
 };
 use crate::folder;
 use dfs_meta::{
-    command::HistoryChange,
+    command::SnapshotChange,
     snapshots::{expiry::Sweep, pins::PinChange, retention::squeezed},
     tables::{
         key::all,
         level::{self, Level},
-        rows::{HistoryRow, IndexRow, TrashRow},
+        rows::{IndexRow, SnapshotsRow, TrashRow},
         txn::Rows,
     },
 };
@@ -62,7 +62,7 @@ impl Schedule {
         let is_open = !snapshots.are_snapshots_paused()?;
         if is_known && row.map(|row| row.is_open) != Some(is_open) {
             snapshots
-                .change_history(HistoryChange::Trash(is_open))
+                .change_snapshots(SnapshotChange::Trash(is_open))
                 .await?;
         }
         Ok(())
@@ -82,7 +82,7 @@ impl Schedule {
             if is_complete || snapshots.now() >= until || snapshots.are_snapshots_paused()? {
                 break;
             }
-            snapshots.change_history(HistoryChange::Index).await?;
+            snapshots.change_snapshots(SnapshotChange::Index).await?;
         }
         Ok(())
     }
@@ -97,7 +97,7 @@ impl Schedule {
             && snapshots.pins()?.in_use().next().is_some();
         let is_wanted = (!era.is_unchanged || is_passing) && history.retention != Retention::NONE;
         if is_due && is_wanted && !snapshots.are_snapshots_paused()? {
-            snapshots.change_history(HistoryChange::Snapshot).await?;
+            snapshots.change_snapshots(SnapshotChange::Snapshot).await?;
             self.taken = Some(now);
         }
         offsite::review(snapshots).await?;
@@ -117,7 +117,7 @@ impl Schedule {
         )?;
         if retained != history.snapshots {
             snapshots
-                .change_history(HistoryChange::Expire(history.retention))
+                .change_snapshots(SnapshotChange::Expire(history.retention))
                 .await
         } else if has_expired && !self.is_overdue(now) {
             self.collect(snapshots).await?;
@@ -152,7 +152,7 @@ impl Schedule {
             self.pace.note(keys.len());
             if !keys.is_empty() {
                 snapshots
-                    .change_history(HistoryChange::Collect(keys))
+                    .change_snapshots(SnapshotChange::Collect(keys))
                     .await?;
             }
             self.sweep = sweep;
@@ -167,7 +167,7 @@ impl Schedule {
     async fn squeeze(
         &mut self,
         snapshots: &SnapshotState,
-        history: &HistoryRow,
+        history: &SnapshotsRow,
         now: Duration,
     ) -> Result<(), FsError> {
         let (pins, mut unpinned) = (snapshots.pins()?, history.snapshots.clone());
@@ -199,7 +199,7 @@ impl Schedule {
                 .record(Actor::Master, "snapshots", detail)
                 .await?;
             snapshots
-                .change_history(HistoryChange::Expire(step))
+                .change_snapshots(SnapshotChange::Expire(step))
                 .await?;
             self.squeezed = Some(now);
         }

@@ -16,7 +16,7 @@ use dfs_proto::{
     error::FsError,
     extent::Extent,
     id::{BlockId, MinionId, SessionId},
-    service::{MasterResponse as Reply, PastAnswer, Rights},
+    service::{MasterResponse as Reply, Rights, SnapshotAnswer},
     view::{Content, Layout},
 };
 use dfs_trust::{Authority, BlockKey, BlockKeys, IdentityId, Right, Terms};
@@ -189,7 +189,7 @@ fn blocks_in(reply: &mut Reply) -> Option<Blocks<'_>> {
         | Reply::Claim(Ok(viewed))
         | Reply::RenameAndOpen(Ok((_, Some(Ok(viewed))))) => layout_of(&mut viewed.answer.content)?,
         Reply::Past(Ok(past)) => match &mut past.answer {
-            PastAnswer::View(view) => layout_of(&mut view.content)?,
+            SnapshotAnswer::View(view) => layout_of(&mut view.content)?,
             _ => return None,
         },
         Reply::Change(Ok(changed)) => match &mut changed.answer {

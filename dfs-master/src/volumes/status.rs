@@ -7,8 +7,8 @@ use dfs_host::report::{Problem, printable};
 use dfs_meta::{
     reader::Reader,
     tables::{
-        rows::{DirentRow, Exclusion, HistoryRow, InodeRow, QuotaRow, Snapshot, VolumeRow},
-        snapshot::Past,
+        rows::{DirentRow, Exclusion, InodeRow, QuotaRow, Snapshot, SnapshotsRow, VolumeRow},
+        snapshot::SnapshotView,
         txn::Rows,
     },
     volumes::rows,
@@ -54,7 +54,7 @@ fn present(reader: &Reader) -> Result<Vec<Present>, FsError> {
 
 /// The listed snapshots, oldest first.
 fn snapshots(read: &impl Rows) -> Result<Vec<Snapshot>, FsError> {
-    let mut all = read.row::<HistoryRow>(())?.unwrap_or_default().snapshots;
+    let mut all = read.row::<SnapshotsRow>(())?.unwrap_or_default().snapshots;
     all.retain(|one| !one.is_base);
     Ok(all)
 }
@@ -71,7 +71,8 @@ fn oldest(
     };
     for one in snapshots {
         let snapshot = one.number;
-        if let Some(entry) = (Past { read, snapshot }).row::<DirentRow>((row.parent, &name))?
+        if let Some(entry) =
+            (SnapshotView { read, snapshot }).row::<DirentRow>((row.parent, &name))?
             && let Some(then) = read.row::<VolumeRow>(entry.inode)?
             && then.since.max(then.dropped_before) <= snapshot
         {

@@ -6,7 +6,7 @@ use crate::{
         damage::Damage,
         key::{Key, KeyRange, all},
         row::{self, Row},
-        rows::{ExtentRow, HistoryRow, InodeRow, UseId, UseRow},
+        rows::{ExtentRow, InodeRow, SnapshotsRow, UseId, UseRow},
         txn::{Direction, Read, Rows, Txn},
         version::Version,
     },
@@ -211,7 +211,7 @@ pub fn replace_old(txn: &mut Txn<'_>, old: &Use, parts: &[Extent]) -> Result<(),
 /// The caller writes the inode's row.
 pub fn replace_present(
     txn: &mut Txn<'_>,
-    history: Option<&HistoryRow>,
+    history: Option<&SnapshotsRow>,
     (map, row): (Map, &mut InodeRow),
     mut copy: Extent,
 ) -> Result<(), Damage> {
@@ -247,7 +247,7 @@ pub fn replace_present(
 /// contain. The caller writes the inode's row.
 pub fn join(
     txn: &mut Txn<'_>,
-    history: &HistoryRow,
+    history: &SnapshotsRow,
     (map, row): (Map, &mut InodeRow),
     extents: &[Extent],
 ) -> Result<(), Damage> {
@@ -269,7 +269,7 @@ pub fn join(
 }
 
 /// Whether the same snapshots contain two rows with these stamps.
-fn are_contemporaries(history: &HistoryRow, one: u32, other: u32) -> bool {
+fn are_contemporaries(history: &SnapshotsRow, one: u32, other: u32) -> bool {
     history.newest_in(one.min(other)..one.max(other)).is_none()
 }
 

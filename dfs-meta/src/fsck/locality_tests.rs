@@ -3,7 +3,7 @@
 use super::{BLOCK, FOLDER, LARGE, UseId, UseRow, audit, inode, populated, use_id};
 use crate::{
     command::Act,
-    snapshots::HistoryChange,
+    snapshots::SnapshotChange,
     tables::{
         damage::Damage,
         key::KeyRange,
@@ -94,7 +94,7 @@ fn an_audit_makes_no_random_read_for_a_sound_file() {
 #[test]
 fn an_old_extent_and_its_reverse_row_must_match() {
     let mut bench = populated();
-    bench.act(Act::History(HistoryChange::Snapshot));
+    bench.act(Act::Snapshots(SnapshotChange::Snapshot));
     let extents = vec![Extent {
         file_offset: 0,
         len: 1000,

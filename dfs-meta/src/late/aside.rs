@@ -14,7 +14,7 @@ use crate::{
         key::{Key, all},
         level::{self, Level},
         rows::{Body, ExtentRow, InlineRow, InodeRow, LateRow, XattrRow},
-        snapshot::Past,
+        snapshot::SnapshotView,
         txn::{Rows, Txn},
     },
 };
@@ -271,7 +271,7 @@ impl Maker<'_, '_> {
         let draft = draft.zip(copy.flatten());
         for state in base::states(read, self.late, stamp)? {
             let (snapshot, row) = state?;
-            let past = Past { read, snapshot };
+            let past = SnapshotView { read, snapshot };
             let xattrs = xattrs(&past, inode, &row)?;
             if draft
                 .as_ref()
@@ -345,7 +345,7 @@ impl Maker<'_, '_> {
 /// The extended attributes that the copy of a file receives. The copy may have another owner, so
 /// neither an access list nor a capability applies to it.
 fn xattrs<R: Rows>(
-    past: &Past<'_, R>,
+    past: &SnapshotView<'_, R>,
     inode: InodeId,
     row: &InodeRow,
 ) -> Result<Vec<(Vec<u8>, Bytes)>, Damage> {

@@ -17,7 +17,7 @@ use crate::{
     tables::{
         level::{self, Level},
         rows::{Body, InodeRow, OpenRow},
-        snapshot::Past,
+        snapshot::SnapshotView,
         txn::{Rows, Txn},
     },
 };
@@ -42,7 +42,7 @@ pub(super) fn states<'a>(
     let mut snapshots = check::states(read)?.into_iter();
     let mut next = move || {
         for snapshot in snapshots.by_ref() {
-            let row = Past { read, snapshot }.row::<InodeRow>(stamp.inode)?;
+            let row = SnapshotView { read, snapshot }.row::<InodeRow>(stamp.inode)?;
             let Some(row) = row.filter(|row| !row.is_gone()) else {
                 continue;
             };
@@ -125,7 +125,7 @@ pub(super) fn prepare(
             }
         };
         let page = layout(
-            &Past {
+            &SnapshotView {
                 read: &*txn,
                 snapshot,
             },
@@ -157,7 +157,7 @@ fn count(
     snapshot: u32,
     (inode, old): (InodeId, &InodeRow),
 ) -> Result<u32, FsError> {
-    let page = layout(&Past { read, snapshot }, Map::of(inode, old), 0)?;
+    let page = layout(&SnapshotView { read, snapshot }, Map::of(inode, old), 0)?;
     let found = u32::try_from(page.extents.len()).ok();
     let all = found.filter(|_| page.until >= old.size);
     Ok(all.map_or(u32::MAX, |all| all.max(old.extents)))

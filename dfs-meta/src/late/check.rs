@@ -10,8 +10,8 @@ use crate::{
     snapshots::late_pins,
     tables::{
         damage::Damage,
-        rows::{DirentRow, HistoryRow, InodeRow, OutboxRow, TrashRow},
-        snapshot::Past,
+        rows::{DirentRow, InodeRow, OutboxRow, SnapshotsRow, TrashRow},
+        snapshot::SnapshotView,
         txn::Rows,
     },
 };
@@ -48,7 +48,7 @@ pub fn applicable<'a>(
     {
         return Ok(&[]);
     }
-    let pin = late_pins::of(read, late.origin)?.map(|snapshot| Past { read, snapshot });
+    let pin = late_pins::of(read, late.origin)?.map(|snapshot| SnapshotView { read, snapshot });
     if !are_in_place(read, pin.as_ref(), late)? {
         return Ok(&[]);
     }
@@ -68,7 +68,7 @@ pub fn applicable<'a>(
 
 /// The numbers that read the present and the snapshots, newest first.
 pub(super) fn states(read: &impl Rows) -> Result<Vec<u32>, Damage> {
-    let history = read.row::<HistoryRow>(())?.unwrap_or_default();
+    let history = read.row::<SnapshotsRow>(())?.unwrap_or_default();
     Ok(history
         .snapshots
         .iter()
@@ -84,7 +84,7 @@ pub fn is_repeat(read: &impl Rows, step: &Step) -> Result<bool, Damage> {
         return Ok(false);
     };
     for snapshot in states(read)? {
-        let past = Past { read, snapshot };
+        let past = SnapshotView { read, snapshot };
         let Some(row) = past.row::<InodeRow>(stamp.inode)? else {
             continue;
         };
@@ -134,7 +134,7 @@ pub(super) fn visible(
 /// Another session's lock counts as a change, because its holder relies on the bytes that it has read.
 /// So does a lost lock: a request that was already on its way does not mark its steps as void.
 fn is_unchanged<R: Rows>(
-    (read, pin): (&R, Option<&Past<'_, R>>),
+    (read, pin): (&R, Option<&SnapshotView<'_, R>>),
     session: SessionId,
     late: &Late,
     stamp: &Stamp,
@@ -165,7 +165,11 @@ fn is_unchanged<R: Rows>(
 
 /// Whether the directories above the changes have retained their places and permissions. The client's
 /// knowledge of them may be old or missing, so they are also compared with the pinned snapshot.
-fn are_in_place<R: Rows>(read: &R, pin: Option<&Past<'_, R>>, late: &Late) -> Result<bool, Damage> {
+fn are_in_place<R: Rows>(
+    read: &R,
+    pin: Option<&SnapshotView<'_, R>>,
+    late: &Late,
+) -> Result<bool, Damage> {
     let own: BTreeSet<InodeId> = late.steps.iter().flat_map(Step::inodes).collect();
     let since = late
         .steps
@@ -221,7 +225,7 @@ fn are_in_place<R: Rows>(read: &R, pin: Option<&Past<'_, R>>, late: &Late) -> Re
 /// Whether `pin` has the directory as `stamp` describes it, and `read` differs only by other names.
 fn has_only_added_names(
     read: &impl Rows,
-    pin: &Past<'_, impl Rows>,
+    pin: &SnapshotView<'_, impl Rows>,
     late: &Late,
     stamp: &Stamp,
 ) -> Result<bool, Damage> {

@@ -3,7 +3,7 @@
 use crate::{
     locks,
     namespace::{outbox, session},
-    snapshots::{self, HistoryChange, late_pins},
+    snapshots::{self, SnapshotChange, late_pins},
     tables::{
         key::all,
         rows::{LostLocksRow, OutboxRow},
@@ -88,7 +88,7 @@ fn pin(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsEr
         && txn.any(all::opens(session).prefix())?
         && !late_pins::has(txn, session)?
     {
-        snapshots::apply(txn, now, &HistoryChange::Snapshot)?;
+        snapshots::apply(txn, now, &SnapshotChange::Snapshot)?;
         late_pins::add(txn, session)?;
     }
     Ok(())

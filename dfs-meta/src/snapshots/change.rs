@@ -12,7 +12,7 @@ use crate::{
     blocks::collect_garbage::note_lost,
     tables::{
         key::Key,
-        rows::{EndingRow, EraRow, HistoryRow, Job, UndoRow},
+        rows::{EndingRow, EraRow, Job, SnapshotsRow, UndoRow},
         txn::{Read, Rows, Txn},
         version::Version,
     },
@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 /// A change of the history. Add new variants at the end: the log stores the variant index.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum HistoryChange {
+pub enum SnapshotChange {
     /// Takes a snapshot, unless nothing has changed or the retention is `none`.
     Snapshot,
     /// Expires the snapshots beyond this retention, which may be below the configured one.
@@ -63,41 +63,41 @@ pub enum HistoryChange {
 }
 
 /// Applies a change.
-pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Result<(), FsError> {
-    let mut history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &SnapshotChange) -> Result<(), FsError> {
+    let mut history = txn.row::<SnapshotsRow>(())?.unwrap_or_default();
     let running = job::alone(txn)?;
     match (change, running) {
-        (HistoryChange::Snapshot, _) => take(txn, now, false)?,
-        (HistoryChange::Space(change), _) => space::apply(txn, now, change)?,
-        (HistoryChange::Pin(change), _) => pins::apply(txn, now, change)?,
-        (HistoryChange::Trash(is_open), _) => trash::set_open(txn, now, *is_open)?,
-        (HistoryChange::Index, _) => index::fill(txn)?,
-        (HistoryChange::Retain(retention), _) => {
+        (SnapshotChange::Snapshot, _) => take(txn, now, false)?,
+        (SnapshotChange::Space(change), _) => space::apply(txn, now, change)?,
+        (SnapshotChange::Pin(change), _) => pins::apply(txn, now, change)?,
+        (SnapshotChange::Trash(is_open), _) => trash::set_open(txn, now, *is_open)?,
+        (SnapshotChange::Index, _) => index::fill(txn)?,
+        (SnapshotChange::Retain(retention), _) => {
             history.retention = *retention;
             txn.put((), &history);
         }
-        (HistoryChange::Restore(from, names), Some(mut one)) if one.undo.report.done == *from => {
+        (SnapshotChange::Restore(from, names), Some(mut one)) if one.undo.report.done == *from => {
             restore::step(txn, now, &mut one, names)?;
             job::store_alone(txn, &one)?;
         }
-        (HistoryChange::FailUndo(why), Some(mut one)) => {
+        (SnapshotChange::FailUndo(why), Some(mut one)) => {
             restore::drop_partial(txn, now, &mut one)?;
             job::store_alone(txn, &one)?;
             job::fail(txn, one.undo, why)?;
         }
-        (HistoryChange::EndJob(notes), Some(mut one)) => {
+        (SnapshotChange::EndJob(notes), Some(mut one)) => {
             restore::name_clone(txn, now, &mut one.undo)?;
             job::end(txn, one.undo, notes)?;
         }
-        (HistoryChange::DropPartial, Some(mut one)) => {
+        (SnapshotChange::DropPartial, Some(mut one)) => {
             restore::drop_partial(txn, now, &mut one)?;
             job::store_alone(txn, &one)?;
         }
         (
-            HistoryChange::Restore(..)
-            | HistoryChange::FailUndo(_)
-            | HistoryChange::EndJob(_)
-            | HistoryChange::DropPartial,
+            SnapshotChange::Restore(..)
+            | SnapshotChange::FailUndo(_)
+            | SnapshotChange::EndJob(_)
+            | SnapshotChange::DropPartial,
             _,
         ) => {}
         // An undo that runs alone has no pins (H5).
@@ -105,7 +105,7 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
             let why = "an undo is running; try again when it has ended";
             return Err(FsError::Unavailable(why.to_owned()));
         }
-        (HistoryChange::Expire(retention), None) => {
+        (SnapshotChange::Expire(retention), None) => {
             history.snapshots = pins::retained(txn, &history, *retention)?;
             let era = txn.era()?;
             let newest = history.snapshots.last().map(|one| one.number);
@@ -117,14 +117,14 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
             });
             txn.put((), &history);
         }
-        (HistoryChange::Base, None) => take(txn, now, true)?,
-        (HistoryChange::Collect(keys), None) => delete(txn, now, keys, &history)?,
-        (HistoryChange::Forget(keys), None) => {
+        (SnapshotChange::Base, None) => take(txn, now, true)?,
+        (SnapshotChange::Collect(keys), None) => delete(txn, now, keys, &history)?,
+        (SnapshotChange::Forget(keys), None) => {
             index::note_forgotten(txn, keys)?;
-            delete(txn, now, keys, &HistoryRow::default())?;
+            delete(txn, now, keys, &SnapshotsRow::default())?;
         }
-        (HistoryChange::BeginUndo(undo), None) => txn.put((), &**undo),
-        (HistoryChange::BeginJob(begun), None) => job::begin(txn, &begun.0, &begun.1)?,
+        (SnapshotChange::BeginUndo(undo), None) => txn.put((), &**undo),
+        (SnapshotChange::BeginJob(begun), None) => job::begin(txn, &begun.0, &begun.1)?,
     }
     Ok(())
 }
@@ -134,7 +134,7 @@ fn delete(
     txn: &mut Txn<'_>,
     now: Timestamp,
     keys: &[Bytes],
-    history: &HistoryRow,
+    history: &SnapshotsRow,
 ) -> Result<(), FsError> {
     let mut blocks = Vec::new();
     for key in keys {

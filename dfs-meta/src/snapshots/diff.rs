@@ -19,7 +19,7 @@ use crate::tables::{
     key::{Class, Key, KeyRange, all},
     row::{self, Row},
     rows::{DirentRow, InodeRow, ListingRow},
-    snapshot::Past,
+    snapshot::SnapshotView,
     txn::Rows,
     version::Version,
 };
@@ -67,7 +67,7 @@ pub struct Comparison {
 type Readings<'a, R> = [Reading<'a, R>; 2];
 
 fn reading<'a, R>(read: &'a R, sight: &'a Sight, snapshot: u32) -> Reading<'a, R> {
-    let past = Past { read, snapshot };
+    let past = SnapshotView { read, snapshot };
     Reading { past, sight }
 }
 
@@ -418,7 +418,7 @@ impl Guide {
     /// Queues the names of a changed inode, and the entries that a directory has lost or gained.
     fn note_inode(&mut self, read: &impl Rows, parent: InodeId) -> Result<(), Damage> {
         self.ranges.push(all::links(parent).prefix());
-        let state = |snapshot| tree::linked(&Past { read, snapshot }, parent);
+        let state = |snapshot| tree::linked(&SnapshotView { read, snapshot }, parent);
         if let Some(old) = state(self.snapshots[0])?.filter(InodeRow::is_directory)
             && self.trail(read, parent)?.is_some()
             && let Some(new) = state(self.snapshots[1])?
@@ -472,7 +472,7 @@ impl Guide {
 
     /// The trail of a directory, if the older snapshot has it below `top`.
     fn trail(&mut self, read: &impl Rows, directory: InodeId) -> Result<Option<Vec<u8>>, Damage> {
-        let past = Past {
+        let past = SnapshotView {
             read,
             snapshot: self.snapshots[0],
         };

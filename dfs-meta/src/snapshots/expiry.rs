@@ -10,7 +10,7 @@ use super::{
 use crate::tables::{
     damage::Damage,
     key::{Class, Key, KeyBytes},
-    rows::{EraRow, HistoryRow},
+    rows::{EraRow, SnapshotsRow},
     txn::Rows,
 };
 use bytes::Bytes;
@@ -32,7 +32,7 @@ pub struct Sweep {
 }
 
 fn gaps(read: &impl Rows) -> Result<Vec<Gap>, Damage> {
-    let history = read.row::<HistoryRow>(())?.unwrap_or_default();
+    let history = read.row::<SnapshotsRow>(())?.unwrap_or_default();
     let next = read.row::<EraRow>(())?.unwrap_or_default().next;
     let numbers = history.snapshots.iter().map(|one| one.number);
     let starts = [0]

@@ -14,7 +14,7 @@ use crate::tables::{
     damage::Damage,
     key::{Key, KeyRange, all},
     row::Row,
-    rows::{DirentRow, HistoryRow, InodeRow},
+    rows::{DirentRow, InodeRow, SnapshotsRow},
     snapshot::versions,
     txn::{Direction, Rows},
 };
@@ -253,7 +253,7 @@ impl Walk {
     fn visit(
         &mut self,
         read: &impl Rows,
-        history: &HistoryRow,
+        history: &SnapshotsRow,
         (inode, snapshots): (InodeId, Range<u32>),
         batch: &mut Batch,
     ) -> Result<(), Damage> {
@@ -353,7 +353,7 @@ fn is_linked(read: &impl Rows, inode: InodeId) -> Result<bool, Damage> {
 /// Whether an inode has left the path at snapshot `end`, and has had a name since.
 fn lives_on(
     read: &impl Rows,
-    history: &HistoryRow,
+    history: &SnapshotsRow,
     inode: InodeId,
     end: u32,
 ) -> Result<bool, Damage> {

@@ -4,8 +4,8 @@
 use super::{pins, query, tree};
 use crate::tables::{
     damage::Damage,
-    rows::{Aim, DirentRow, HistoryRow, InodeRow, Job, JobsRow, Running, UndoRow, UndoneRow},
-    snapshot::Past,
+    rows::{Aim, DirentRow, InodeRow, Job, JobsRow, Running, SnapshotsRow, UndoRow, UndoneRow},
+    snapshot::SnapshotView,
     txn::{Rows, Txn},
 };
 use dfs_proto::{
@@ -47,7 +47,7 @@ pub fn unfinished(
     asker: &Asker,
     request: &UndoRequest,
 ) -> Result<Option<Job>, FsError> {
-    let history = read.row::<HistoryRow>(())?.unwrap_or_default();
+    let history = read.row::<SnapshotsRow>(())?.unwrap_or_default();
     let is_meant = |job: &Job| {
         let is_retained = match job.aim {
             Aim::Name { snapshot, .. } | Aim::Removals { snapshot, .. } => {
@@ -88,7 +88,7 @@ fn is_superseded(read: &impl Rows, job: &Job) -> Result<bool, Damage> {
         return Ok(false);
     };
     let (past, name) = (
-        Past { read, snapshot },
+        SnapshotView { read, snapshot },
         request.new_name.as_ref().unwrap_or(old),
     );
     let entry = past.row::<DirentRow>((directory, old))?;
@@ -202,7 +202,7 @@ pub(super) fn fail(txn: &mut Txn<'_>, mut undo: UndoRow, why: &str) -> Result<()
         txn.put((), &jobs);
     }
     // A copy of the present must find its snapshot again.
-    let mut history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    let mut history = txn.row::<SnapshotsRow>(())?.unwrap_or_default();
     let mut copies = Vec::from_iter(pins::row(txn)?.of_copies());
     copies.extend(
         super::trash::row(txn)?

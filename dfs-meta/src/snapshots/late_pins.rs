@@ -4,7 +4,7 @@ use super::retention;
 use crate::tables::{
     damage::Damage,
     level::{self, Level},
-    rows::{HistoryRow, LateRow, Snapshot},
+    rows::{LateRow, Snapshot, SnapshotsRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{id::SessionId, service::Retention};
@@ -23,7 +23,7 @@ pub fn has(read: &impl Rows, session: SessionId) -> Result<bool, Damage> {
 pub fn of(read: &impl Rows, session: SessionId) -> Result<Option<u32>, Damage> {
     let (late, history) = (
         read.row::<LateRow>(())?.unwrap_or_default(),
-        read.row::<HistoryRow>(())?.unwrap_or_default(),
+        read.row::<SnapshotsRow>(())?.unwrap_or_default(),
     );
     Ok(history
         .snapshots
@@ -52,7 +52,7 @@ pub fn remove(txn: &mut Txn<'_>, session: SessionId) -> Result<(), Damage> {
 /// The snapshots that `retention` or a pin retains. Pins yield to the lower retention of a full disk.
 pub(super) fn retained(
     read: &impl Rows,
-    history: &HistoryRow,
+    history: &SnapshotsRow,
     retention: Retention,
 ) -> Result<Vec<Snapshot>, Damage> {
     let all = &history.snapshots;

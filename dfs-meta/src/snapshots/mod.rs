@@ -25,6 +25,6 @@ pub mod trash;
 mod tree;
 pub mod turns;
 
-pub use change::{HistoryChange, apply};
+pub use change::{SnapshotChange, apply};
 pub use oracle::{audit, violations};
 pub use restore::{Restore, Source, partial_name};

@@ -6,7 +6,7 @@ use crate::{
         damage::Damage,
         key::{Key, all},
         row,
-        rows::{BlockRow, BlockState, EraRow, ExtentId, ExtentRow, HistoryRow, HolesRow, UseRow},
+        rows::{BlockRow, BlockState, EraRow, ExtentId, ExtentRow, HolesRow, SnapshotsRow, UseRow},
         snapshot::versions,
         txn::{Direction, Rows},
         version::{Version, unstamped},
@@ -26,7 +26,7 @@ pub fn audit(
     proceed: &mut dyn FnMut() -> bool,
 ) -> Result<Option<Vec<String>>, Damage> {
     let era = read.row::<EraRow>(())?.unwrap_or_default();
-    let snapshots = read.row::<HistoryRow>(())?.unwrap_or_default().snapshots;
+    let snapshots = read.row::<SnapshotsRow>(())?.unwrap_or_default().snapshots;
     let mut faults = Vec::new();
     let is_ordered = snapshots.is_sorted_by(|a, b| a.number < b.number);
     if !is_ordered

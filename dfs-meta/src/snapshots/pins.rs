@@ -4,7 +4,7 @@ use super::{late_pins, offsite, take::take_whole, trash};
 use crate::tables::{
     damage::Damage,
     key::Key,
-    rows::{Cloning, HistoryRow, Named, PinsRow, Snapshot},
+    rows::{Cloning, Named, PinsRow, Snapshot, SnapshotsRow},
     txn::{Rows, Txn},
     version::Version,
 };
@@ -90,7 +90,7 @@ pub(super) fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &PinChange) -> Re
 /// The snapshots that `retention`, a pin or the trash retains, oldest first.
 pub fn retained(
     read: &impl Rows,
-    history: &HistoryRow,
+    history: &SnapshotsRow,
     retention: Retention,
 ) -> Result<Vec<Snapshot>, Damage> {
     let (pins, others) = (row(read)?, late_pins::retained(read, history, retention)?);

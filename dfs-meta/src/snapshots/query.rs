@@ -13,8 +13,8 @@ use crate::{
         damage::Damage,
         key::{Key, KeyBytes, KeyRange, all},
         row::{self, Row},
-        rows::{DirentRow, HistoryRow, InodeRow},
-        snapshot::{Past, versions},
+        rows::{DirentRow, InodeRow, SnapshotsRow},
+        snapshot::{SnapshotView, versions},
         txn::{Direction, Rows},
         version::{Version, unstamped},
     },
@@ -24,7 +24,7 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     name::Name,
-    service::{Asker, PastEntries, PastEntry},
+    service::{Asker, SnapshotEntries, SnapshotEntry},
 };
 use std::ops::{Bound, ControlFlow, Range};
 
@@ -62,7 +62,7 @@ pub fn removed(
     asker: &Asker,
     parent: InodeId,
     mut after: Option<Name>,
-    entries: &mut Vec<PastEntry>,
+    entries: &mut Vec<SnapshotEntry>,
 ) -> Result<Option<Name>, FsError> {
     places(read, asker, parent)?;
     let sight = Sight::new(read, asker)?;
@@ -78,7 +78,7 @@ pub fn removed(
             let (snapshot, entry) = (one.snapshot.number, (parent, &name));
             let is_open = sight.reads(read, snapshot, entry, (one.inode, &old), None)?;
             let remover = one.remover().filter(|_| is_open);
-            entries.push(PastEntry {
+            entries.push(SnapshotEntry {
                 name: name.clone(),
                 attr: old.attr(one.inode),
                 snapshot: one.snapshot.time,
@@ -93,7 +93,7 @@ pub fn removed(
 
 /// The directory and inode that a name has in a snapshot, if the caller may learn it.
 pub(super) fn entry_in(
-    past: &Past<'_, impl Rows>,
+    past: &SnapshotView<'_, impl Rows>,
     sight: &Sight,
     places: &[(InodeId, Range<u32>)],
     name: &Name,
@@ -115,16 +115,16 @@ pub fn states(
     asker: &Asker,
     parent: InodeId,
     name: &Name,
-) -> Result<PastEntries, FsError> {
+) -> Result<SnapshotEntries, FsError> {
     let (places, sight) = (places(read, asker, parent)?, Sight::new(read, asker)?);
     let mut entries = Vec::new();
     for one in &sight.history.snapshots {
         let snapshot = one.number;
-        let past = Past { read, snapshot };
+        let past = SnapshotView { read, snapshot };
         if let Some((_, inode)) = entry_in(&past, &sight, &places, name)?
             && let Some(row) = tree::linked(&past, inode)?
         {
-            entries.push(PastEntry {
+            entries.push(SnapshotEntry {
                 name: name.clone(),
                 attr: row.attr(inode),
                 snapshot: one.time,
@@ -134,7 +134,7 @@ pub fn states(
         }
     }
     entries.dedup_by_key(|one| (one.attr.inode, one.attr.ctime, one.attr.size));
-    Ok(PastEntries {
+    Ok(SnapshotEntries {
         entries,
         next: None,
     })
@@ -147,7 +147,7 @@ pub fn expired(
     after: Option<KeyBytes>,
     limit: usize,
 ) -> Result<(Vec<Bytes>, Option<KeyBytes>), Damage> {
-    let history = read.row::<HistoryRow>(())?.unwrap_or_default();
+    let history = read.row::<SnapshotsRow>(())?.unwrap_or_default();
     let all = all::versions().prefix();
     let from = after.map_or(all.from, Bound::Excluded);
     let (mut keys, mut next, mut visited) = (Vec::new(), None, 0);

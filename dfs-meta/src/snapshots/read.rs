@@ -14,7 +14,7 @@ use crate::{
         key::{Key, all},
         row::Row,
         rows::{Body, DirentRow, ExtentRow, InlineRow, InodeRow, XattrRow},
-        snapshot::Past,
+        snapshot::SnapshotView,
         txn::Rows,
     },
 };
@@ -25,7 +25,9 @@ use dfs_proto::{
     extent::{BLOCK_BYTES_MAX, Extent, FileRange},
     id::InodeId,
     name::Name,
-    service::{PastAnswer, PastDirectory, PastName, PastQuery, PastRequest, User},
+    service::{
+        SnapshotAnswer, SnapshotDirectory, SnapshotName, SnapshotQuery, SnapshotRequest, User,
+    },
     view::{Content, EXTENTS_PER_ANSWER_MAX, Layout, View},
 };
 
@@ -56,17 +58,17 @@ fn missing() -> FsError {
 
 /// One caller's view of a snapshot, or of the present.
 pub(super) struct Reading<'a, R> {
-    pub(super) past: Past<'a, R>,
+    pub(super) past: SnapshotView<'a, R>,
     pub(super) sight: &'a Sight,
 }
 
 /// Returns the answer, and the present inodes on whose permissions it depends.
 pub fn answer(
     read: &impl Rows,
-    request: &PastRequest,
-) -> Result<(PastAnswer, Vec<InodeId>), FsError> {
+    request: &SnapshotRequest,
+) -> Result<(SnapshotAnswer, Vec<InodeId>), FsError> {
     let sight = Sight::new(read, &request.asker)?.recording(request.knows_groups);
-    let past = Past {
+    let past = SnapshotView {
         read,
         snapshot: request.snapshot,
     };
@@ -82,30 +84,36 @@ pub fn answer(
             .ok_or_else(denied)
     };
     let answer = match &request.query {
-        PastQuery::Snapshots => PastAnswer::Snapshots(snapshots(read, &sight, request.base)?),
-        PastQuery::Stat => {
-            let found = reading.find(request)?;
-            PastAnswer::Attr(found.row.attr(found.inode))
+        SnapshotQuery::Snapshots => {
+            SnapshotAnswer::Snapshots(snapshots(read, &sight, request.base)?)
         }
-        PastQuery::List(after) => reading.list(&readable()?, after.as_ref())?,
-        PastQuery::Open => PastAnswer::View(reading.view(&readable()?, 0)?),
-        PastQuery::View(from) => PastAnswer::View(reading.view(&readable()?, *from)?),
-        PastQuery::Xattr(name) => {
-            PastAnswer::Bytes(reading.xattr(&reading.find(request)?, name.as_deref())?)
+        SnapshotQuery::Stat => {
+            let found = reading.find(request)?;
+            SnapshotAnswer::Attr(found.row.attr(found.inode))
+        }
+        SnapshotQuery::List(after) => reading.list(&readable()?, after.as_ref())?,
+        SnapshotQuery::Open => SnapshotAnswer::View(reading.view(&readable()?, 0)?),
+        SnapshotQuery::View(from) => SnapshotAnswer::View(reading.view(&readable()?, *from)?),
+        SnapshotQuery::Xattr(name) => {
+            SnapshotAnswer::Bytes(reading.xattr(&reading.find(request)?, name.as_deref())?)
         }
     };
     Ok((answer, sight.consulted()))
 }
 
-fn snapshots(read: &impl Rows, sight: &Sight, base: InodeId) -> Result<Vec<PastDirectory>, Damage> {
+fn snapshots(
+    read: &impl Rows,
+    sight: &Sight,
+    base: InodeId,
+) -> Result<Vec<SnapshotDirectory>, Damage> {
     let (named, mut all) = (pins::row(read)?.named, Vec::new());
     for one in sight.history.snapshots.iter().filter(|one| !one.is_base) {
         let snapshot = one.number;
-        if let Some(row) = tree::linked(&Past { read, snapshot }, base)?
+        if let Some(row) = tree::linked(&SnapshotView { read, snapshot }, base)?
             && sight.enters(read, snapshot, base, User::SEARCH)?
         {
             let names = named.iter().filter(|one| one.snapshot == snapshot);
-            all.push(PastDirectory {
+            all.push(SnapshotDirectory {
                 snapshot,
                 time: one.time,
                 names: names.map(|one| one.name.clone()).collect(),
@@ -117,7 +125,7 @@ fn snapshots(read: &impl Rows, sight: &Sight, base: InodeId) -> Result<Vec<PastD
 }
 
 impl<R: Rows> Reading<'_, R> {
-    fn find(&self, request: &PastRequest) -> Result<Found, FsError> {
+    fn find(&self, request: &SnapshotRequest) -> Result<Found, FsError> {
         self.require_retained()?;
         self.resolve(request.base, &request.asker.path)
     }
@@ -139,9 +147,9 @@ impl<R: Rows> Reading<'_, R> {
 
     /// Follows a path from the present directory `base`.
     pub(super) fn resolve(&self, base: InodeId, path: &[Name]) -> Result<Found, FsError> {
-        let Past { read, snapshot } = self.past;
+        let SnapshotView { read, snapshot } = self.past;
         let heir = tree::linked(
-            &Past {
+            &SnapshotView {
                 read,
                 snapshot: NOW,
             },
@@ -192,7 +200,7 @@ impl<R: Rows> Reading<'_, R> {
 
     /// Whether the user may read a file, or has the `wanted` permissions on a directory.
     pub(super) fn allows(&self, found: &Found, wanted: u16) -> Result<bool, Damage> {
-        let Past { read, snapshot } = self.past;
+        let SnapshotView { read, snapshot } = self.past;
         match &found.entry {
             None => self.sight.enters(read, snapshot, found.inode, wanted),
             Some((parent, name)) => {
@@ -203,7 +211,7 @@ impl<R: Rows> Reading<'_, R> {
         }
     }
 
-    fn list(&self, found: &Found, after: Option<&Name>) -> Result<PastAnswer, FsError> {
+    fn list(&self, found: &Found, after: Option<&Name>) -> Result<SnapshotAnswer, FsError> {
         if !found.row.is_directory() {
             return Err(FsError::NotDirectory);
         }
@@ -217,7 +225,7 @@ impl<R: Rows> Reading<'_, R> {
             for one in page {
                 let (name, inode) = (tree::name_of(one.key())?, one.row.inode);
                 let attr = tree::linked(&self.past, inode)?.map(|row| row.attr(inode));
-                entries.push(PastName { name, inode, attr });
+                entries.push(SnapshotName { name, inode, attr });
             }
             if next.is_none() || !entries.is_empty() {
                 break;
@@ -235,7 +243,7 @@ impl<R: Rows> Reading<'_, R> {
             }
             next => next,
         };
-        Ok(PastAnswer::Page(entries, next))
+        Ok(SnapshotAnswer::Page(entries, next))
     }
 
     fn view(&self, Found { inode, row, .. }: &Found, from: u64) -> Result<View, FsError> {
@@ -303,7 +311,11 @@ fn extent_of(key: Key<'_>, row: ExtentRow) -> Extent {
 }
 
 /// The extents from an offset on, without their places.
-pub(crate) fn layout(past: &Past<'_, impl Rows>, map: Map, from: u64) -> Result<Layout, Damage> {
+pub(crate) fn layout(
+    past: &SnapshotView<'_, impl Rows>,
+    map: Map,
+    from: u64,
+) -> Result<Layout, Damage> {
     let floor = map.key(from.saturating_sub(BLOCK_BYTES_MAX.into())).bytes();
     let first = past.last::<ExtentRow>(floor, map.key(from).bytes())?;
     let first = first.map(|one| extent_of(one.key(), one.row));
@@ -353,7 +365,7 @@ pub fn count(
     inode: InodeId,
     from: u64,
 ) -> Result<(u64, u64), FsError> {
-    let past = Past { read, snapshot };
+    let past = SnapshotView { read, snapshot };
     let row = tree::linked(&past, inode)?.ok_or_else(missing)?;
     let layout = layout(&past, Map::of(inode, &row), from)?;
     Ok((stored_in(&layout), layout.until))

@@ -13,7 +13,7 @@ use crate::{
         key::{Key, all},
         level::{self, Level},
         rows::{Body, ExtentRow, InlineRow, InodeRow, Running, UndoRow, VolumeRow, XattrRow},
-        snapshot::{Past, PastRow},
+        snapshot::{OldRow, SnapshotView},
         txn::{Rows, Txn},
         version::End,
     },
@@ -180,7 +180,7 @@ fn original(
     txn: &Txn<'_>,
     Source { inode, snapshot }: Source,
 ) -> Result<Option<InodeRow>, FsError> {
-    Ok(Past {
+    Ok(SnapshotView {
         read: txn,
         snapshot,
     }
@@ -297,7 +297,7 @@ fn name(
 fn copy_xattrs(
     txn: &mut Txn<'_>,
     request: &UndoRequest,
-    (source, xattrs): (InodeId, &[PastRow<XattrRow>]),
+    (source, xattrs): (InodeId, &[OldRow<XattrRow>]),
     (inode, row): (InodeId, &mut InodeRow),
 ) -> Result<(), FsError> {
     // The log has no groups of the user, so none counts.
@@ -351,7 +351,7 @@ fn copy(
         exclusion: above.exclusion.passed_on(),
         ..InodeRow::new(old.kind, old.mode, (old.uid, old.gid), old.ctime)
     };
-    let past = Past {
+    let past = SnapshotView {
         read: &*txn,
         snapshot: source.snapshot,
     };
@@ -466,7 +466,7 @@ fn share(
         Key::Extent { offset, .. } => offset,
         _ => unreachable!("the range is of extents"),
     };
-    let past = Past {
+    let past = SnapshotView {
         read: &*txn,
         snapshot: source.snapshot,
     };

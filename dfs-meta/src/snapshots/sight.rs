@@ -13,8 +13,8 @@ use crate::{
     tables::{
         damage::Damage,
         key::{Key, LinkId},
-        rows::{HistoryRow, InodeRow, XattrRow},
-        snapshot::{Past, versions},
+        rows::{InodeRow, SnapshotsRow, XattrRow},
+        snapshot::{SnapshotView, versions},
         txn::Rows,
     },
 };
@@ -43,7 +43,7 @@ pub(super) struct Sight {
     user: Option<User>,
     root: InodeId,
     /// The retained snapshots.
-    pub(super) history: HistoryRow,
+    pub(super) history: SnapshotsRow,
     /// The last question and answer of [`Sight::enters`].
     entered: Cell<Option<(Entering, bool)>>,
     knows_groups: bool,
@@ -53,7 +53,7 @@ pub(super) struct Sight {
 
 /// Whether a user has the `wanted` permissions on an inode of a snapshot.
 fn allows(
-    past: &Past<'_, impl Rows>,
+    past: &SnapshotView<'_, impl Rows>,
     (user, knows_groups): (&User, bool),
     (inode, row): (InodeId, &InodeRow),
     wanted: u16,
@@ -79,7 +79,7 @@ pub(super) fn may_change(
     owner: Option<u32>,
 ) -> Result<bool, Damage> {
     let is_guarded = row.mode & STICKY != 0 && row.uid != user.uid && owner != Some(user.uid);
-    let now = Past {
+    let now = SnapshotView {
         read,
         snapshot: NOW,
     };
@@ -93,7 +93,7 @@ pub(super) fn withholds_xattr(
     (inode, name): (InodeId, &[u8]),
     old: &XattrRow,
 ) -> Result<bool, Damage> {
-    let now = Past {
+    let now = SnapshotView {
         read,
         snapshot: NOW,
     };
@@ -172,7 +172,7 @@ impl Sight {
         (snapshot, inode): (u32, InodeId),
         wanted: u16,
     ) -> Result<Option<InodeRow>, Damage> {
-        let past = Past { read, snapshot };
+        let past = SnapshotView { read, snapshot };
         let row = tree::linked(&past, inode)?;
         if let Some(consulted) = self
             .consulted

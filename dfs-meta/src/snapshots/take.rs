@@ -3,7 +3,7 @@
 use crate::tables::{
     damage::Damage,
     level::{self, Level},
-    rows::{EraRow, HistoryRow, PinsRow, Snapshot, TrashRow},
+    rows::{EraRow, PinsRow, Snapshot, SnapshotsRow, TrashRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{service::Retention, time::Timestamp};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Takes a snapshot, unless nothing has changed or the retention is `none`.
 pub(super) fn take(txn: &mut Txn<'_>, now: Timestamp, is_base: bool) -> Result<(), Damage> {
-    let mut history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    let mut history = txn.row::<SnapshotsRow>(())?.unwrap_or_default();
     let pins = txn.row::<PinsRow>(())?;
     if history.retention == Retention::NONE {
         return Ok(());
@@ -32,14 +32,14 @@ pub(super) fn take(txn: &mut Txn<'_>, now: Timestamp, is_base: bool) -> Result<(
 
 /// Returns a snapshot of the present under any retention. The caller pins it.
 pub(super) fn take_whole(txn: &mut Txn<'_>, now: Timestamp, is_base: bool) -> Result<u32, Damage> {
-    let history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    let history = txn.row::<SnapshotsRow>(())?.unwrap_or_default();
     append(txn, history, (now, true), is_base)
 }
 
 /// Times are `distinct` once there are pins, because a time selects a named snapshot.
 fn append(
     txn: &mut Txn<'_>,
-    mut history: HistoryRow,
+    mut history: SnapshotsRow,
     (now, distinct): (Timestamp, bool),
     is_base: bool,
 ) -> Result<u32, Damage> {

@@ -12,8 +12,8 @@ use super::{take::take_whole, tree};
 use crate::tables::{
     damage::Damage,
     level::{self, Level},
-    rows::{Claim, DirentRow, EpochTimesRow, HistoryRow, InodeRow, NumbersRow, TrashRow},
-    snapshot::Past,
+    rows::{Claim, DirentRow, EpochTimesRow, InodeRow, NumbersRow, SnapshotsRow, TrashRow},
+    snapshot::SnapshotView,
     txn::{Rows, Txn},
 };
 use dfs_proto::{
@@ -51,7 +51,7 @@ pub(super) fn set_open(txn: &mut Txn<'_>, now: Timestamp, is_open: bool) -> Resu
 /// The claimed snapshots that stay. Each lasts as long as a minute snapshot of its age.
 pub(super) fn retained(
     read: &impl Rows,
-    history: &HistoryRow,
+    history: &SnapshotsRow,
     retention: Retention,
 ) -> Result<Vec<u32>, Damage> {
     let mut listed = history.snapshots.iter().rev().filter(|one| !one.is_base);
@@ -98,7 +98,7 @@ fn has(
     };
     Ok(txn.since::<InodeRow>(inode)? <= snapshot
         || tree::linked(
-            &Past {
+            &SnapshotView {
                 read: txn,
                 snapshot,
             },
@@ -208,7 +208,7 @@ pub fn before_removal(
     let Some((inode, row)) = found.filter(|(_, row)| trash.is_open && !row.is_excluded()) else {
         return Ok(());
     };
-    let history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    let history = txn.row::<SnapshotsRow>(())?.unwrap_or_default();
     trash
         .claims
         .retain(|one| history.newest_in(one.snapshot..one.snapshot + 1).is_some());

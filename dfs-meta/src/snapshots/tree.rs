@@ -5,8 +5,8 @@ use crate::{
         damage::Damage,
         key::{Key, KeyRange, all},
         row,
-        rows::{DirentRow, HistoryRow, InodeRow, Snapshot, TrashRow},
-        snapshot::{Past, versions},
+        rows::{DirentRow, InodeRow, Snapshot, SnapshotsRow, TrashRow},
+        snapshot::{SnapshotView, versions},
         txn::Rows,
         version::{End, Version},
     },
@@ -64,7 +64,7 @@ impl Removal {
     /// The inode in the newest snapshot that has the entry.
     pub(super) fn row(&self, read: &impl Rows) -> Result<Option<InodeRow>, Damage> {
         let snapshot = self.snapshot.number;
-        linked(&Past { read, snapshot }, self.inode)
+        linked(&SnapshotView { read, snapshot }, self.inode)
     }
 
     /// The snapshot that the removing process has claimed, or the last one before it began, but none before
@@ -72,7 +72,7 @@ impl Removal {
     pub(super) fn source(
         &self,
         read: &impl Rows,
-        history: &HistoryRow,
+        history: &SnapshotsRow,
         oldest: u32,
     ) -> Result<u32, Damage> {
         let Some(remover) = self.remover() else {
@@ -108,13 +108,13 @@ impl Removal {
     }
 
     /// Whether the inode lost a name. A rename counts only if no snapshot has its result.
-    pub(super) fn is_loss(&self, read: &impl Rows, history: &HistoryRow) -> Result<bool, Damage> {
+    pub(super) fn is_loss(&self, read: &impl Rows, history: &SnapshotsRow) -> Result<bool, Damage> {
         if let End::Removed(_) | End::Replaced = self.end {
             return Ok(true);
         }
         let mut numbers = history.snapshots.iter().map(|one| one.number);
         let snapshot = numbers.find(|number| *number >= self.until).unwrap_or(NOW);
-        let Some(next) = linked(&Past { read, snapshot }, self.inode)? else {
+        let Some(next) = linked(&SnapshotView { read, snapshot }, self.inode)? else {
             return Ok(true);
         };
         let has_fewer = |old: InodeRow| !old.is_directory() && next.links < old.links;
@@ -132,7 +132,7 @@ pub(super) fn name_of(key: Key<'_>) -> Result<Name, Damage> {
 
 /// An inode, if it has a name in the snapshot, and that snapshot has not lost its volume (V8).
 pub(super) fn linked(
-    past: &Past<'_, impl Rows>,
+    past: &SnapshotView<'_, impl Rows>,
     inode: InodeId,
 ) -> Result<Option<InodeRow>, Damage> {
     let row = past.row::<InodeRow>(inode)?.filter(|row| row.links > 0);
@@ -161,7 +161,7 @@ pub(super) fn is_back(row: &InodeRow, old: &InodeRow) -> bool {
 /// The ended entries of a name in the snapshots up to `last`, newest first.
 pub(super) fn removals(
     read: &impl Rows,
-    (history, last): (&HistoryRow, u32),
+    (history, last): (&SnapshotsRow, u32),
     parent: InodeId,
     name: &Name,
 ) -> Result<Vec<Removal>, Damage> {
@@ -207,7 +207,7 @@ pub(super) fn removals(
 /// The newest loss of a name in the snapshots up to `last`.
 pub(super) fn last_loss(
     read: &impl Rows,
-    (history, last): (&HistoryRow, u32),
+    (history, last): (&SnapshotsRow, u32),
     parent: InodeId,
     name: &Name,
 ) -> Result<Option<Removal>, Damage> {

@@ -1,7 +1,7 @@
 //! Applies the steps of undos and clones that take turns. Each pins the snapshots that it reads (H5).
 
 use super::{
-    change::HistoryChange,
+    change::SnapshotChange,
     job,
     pins::{self, PinChange},
     restore::{self, Restore},
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::tables::{
     damage::Damage,
-    rows::{Aim, Cloning, HistoryRow, Job, JobPin, Running, RunningRow},
+    rows::{Aim, Cloning, Job, JobPin, Running, RunningRow, SnapshotsRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{
@@ -48,19 +48,19 @@ pub enum JobStep {
 
 impl JobStep {
     /// The same step for a job that runs alone, if that needs one.
-    pub fn alone(self) -> Option<HistoryChange> {
+    pub fn alone(self) -> Option<SnapshotChange> {
         Some(match self {
             JobStep::Pin {
                 cloning: Some(clone),
                 is_present,
                 ..
-            } => HistoryChange::Pin(PinChange::Clone(Some((clone, is_present)))),
-            JobStep::Pin { is_present, .. } => is_present.then_some(HistoryChange::Base)?,
-            JobStep::Begin(begun) => HistoryChange::BeginJob(begun),
-            JobStep::Restore(from, names) => HistoryChange::Restore(from, names),
-            JobStep::DropPartial => HistoryChange::DropPartial,
-            JobStep::End(notes) => HistoryChange::EndJob(notes),
-            JobStep::Fail(why) => HistoryChange::FailUndo(why),
+            } => SnapshotChange::Pin(PinChange::Clone(Some((clone, is_present)))),
+            JobStep::Pin { is_present, .. } => is_present.then_some(SnapshotChange::Base)?,
+            JobStep::Begin(begun) => SnapshotChange::BeginJob(begun),
+            JobStep::Restore(from, names) => SnapshotChange::Restore(from, names),
+            JobStep::DropPartial => SnapshotChange::DropPartial,
+            JobStep::End(notes) => SnapshotChange::EndJob(notes),
+            JobStep::Fail(why) => SnapshotChange::FailUndo(why),
             JobStep::Unpin => return None,
         })
     }
@@ -161,7 +161,7 @@ fn first_pin(
         None if is_present => take(txn, now, true)?,
         Some(_) | None => {}
     }
-    let mut all = txn.row::<HistoryRow>(())?.unwrap_or_default().snapshots;
+    let mut all = txn.row::<SnapshotsRow>(())?.unwrap_or_default().snapshots;
     if let UndoScope::At(time) = scope {
         all = Vec::from_iter(as_of(&all, &time, |one| one.time).copied());
     }
@@ -177,7 +177,7 @@ fn last_pin(txn: &Txn<'_>, job: &Job, planned: &UndoReport) -> Result<JobPin, Fs
         .remove(&job.request.token)
         .ok_or_else(expired)?;
     if let Aim::Name { snapshot, .. } | Aim::Removals { snapshot, .. } = job.aim {
-        let history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+        let history = txn.row::<SnapshotsRow>(())?.unwrap_or_default();
         let time = |number| history.newest_in(number..number + 1).map(|one| one.time);
         match job.request.scope {
             // A copy that is continued reads the snapshot of its first attempt.

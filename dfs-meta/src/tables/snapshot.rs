@@ -29,7 +29,7 @@ pub fn versions(
 }
 
 /// The tables as a retained snapshot has them. Only inodes with links belong to it.
-pub struct Past<'a, R> {
+pub struct SnapshotView<'a, R> {
     /// The present tables.
     pub read: &'a R,
     /// The snapshot's number.
@@ -37,7 +37,7 @@ pub struct Past<'a, R> {
 }
 
 /// A row of a snapshot.
-pub struct PastRow<W> {
+pub struct OldRow<W> {
     key: Vec<u8>,
     /// The first snapshot that contains the row.
     pub since: u32,
@@ -45,7 +45,7 @@ pub struct PastRow<W> {
     pub row: W,
 }
 
-impl<W> PastRow<W> {
+impl<W> OldRow<W> {
     /// The row's key.
     pub fn key(&self) -> Key<'_> {
         Key::parse(&self.key).expect("the key was parsed when it was read")
@@ -53,9 +53,9 @@ impl<W> PastRow<W> {
 }
 
 /// Some rows of a range, and the key after which more may follow.
-pub type PastPage<W> = (Vec<PastRow<W>>, Option<KeyBytes>);
+pub type OldPage<W> = (Vec<OldRow<W>>, Option<KeyBytes>);
 
-impl<R: Read> Past<'_, R> {
+impl<R: Read> SnapshotView<'_, R> {
     /// Reads a row.
     pub fn row<W: Row>(&self, id: W::Id<'_>) -> Result<Option<W>, Damage> {
         let key = W::key(id).bytes();
@@ -83,7 +83,7 @@ impl<R: Read> Past<'_, R> {
         prefix: KeyBytes,
         after: Option<KeyBytes>,
         limit: usize,
-    ) -> Result<PastPage<W>, Damage> {
+    ) -> Result<OldPage<W>, Damage> {
         let (mut present, mut old) = (prefix.prefix(), prefix.versions().prefix());
         if let Some(after) = after {
             present.from = Bound::Excluded(after);
@@ -127,7 +127,7 @@ impl<R: Read> Past<'_, R> {
         rows.retain(|key, _| end.as_ref().is_none_or(|end| key <= end));
         let rows = rows
             .into_iter()
-            .map(|(key, (since, row))| PastRow { key, since, row });
+            .map(|(key, (since, row))| OldRow { key, since, row });
         let next = end.map(|end| Key::parse(&end).map(|key| key.bytes()));
         Ok((rows.collect(), next.transpose()?))
     }
@@ -137,7 +137,7 @@ impl<R: Read> Past<'_, R> {
         &self,
         first: KeyBytes,
         last: KeyBytes,
-    ) -> Result<Option<PastRow<W>>, Damage> {
+    ) -> Result<Option<OldRow<W>>, Damage> {
         let version = |of: &[u8], until| Bound::Included(Key::Version { of, until }.bytes());
         let (from, to, mut found) = (Bound::Included(first), Bound::Included(last), None);
         self.read.visit(
@@ -149,7 +149,7 @@ impl<R: Read> Past<'_, R> {
                     return Ok(ControlFlow::Continue(()));
                 }
                 let (key, row) = (key.to_vec(), row::decode(key, value)?);
-                found = Some(PastRow { key, since, row });
+                found = Some(OldRow { key, since, row });
                 Ok(ControlFlow::Break(()))
             },
         )?;
@@ -164,7 +164,7 @@ impl<R: Read> Past<'_, R> {
                 match Key::parse(key)? {
                     Key::Version { of, until } if (since..until).contains(&self.snapshot) => {
                         let (key, row) = (of.to_vec(), row::decode(of, row)?);
-                        found = Some(PastRow { key, since, row });
+                        found = Some(OldRow { key, since, row });
                         Ok(ControlFlow::Break(()))
                     }
                     _ => Ok(ControlFlow::Continue(())),
@@ -174,7 +174,7 @@ impl<R: Read> Past<'_, R> {
     }
 
     /// Reads all rows under `prefix`.
-    pub fn all<W: Row>(&self, prefix: KeyBytes) -> Result<Vec<PastRow<W>>, Damage> {
+    pub fn all<W: Row>(&self, prefix: KeyBytes) -> Result<Vec<OldRow<W>>, Damage> {
         Ok(self.page(prefix, None, usize::MAX)?.0)
     }
 }

@@ -4,14 +4,14 @@ use crate::{
     bench::{Bench, SESSION, allocate, commit, name, placement},
     blocks::uses::USES_MAX,
     command::{
-        Act, CompactionStep, Delivery, Folder, Grant, HistoryChange, Item, LateChange, Measured,
-        Move, Outcome, ReplicaNews,
+        Act, CompactionStep, Delivery, Folder, Grant, Item, LateChange, Measured, Move, Outcome,
+        ReplicaNews, SnapshotChange,
     },
     tables::{
         damage::Damage,
         key::{Key, all},
         rows::{BoundedRow, ExtentRow, InodeRow, TrimRow},
-        snapshot::Past,
+        snapshot::SnapshotView,
         txn::Rows,
     },
 };
@@ -80,7 +80,7 @@ pub(super) fn with_file(extents: &[Extent], synced: u32) -> Bench {
         bench.change(allocate(FILE), placement(block, 1));
     }
     add(&mut bench, FILE, extents, synced);
-    bench.act(Act::History(HistoryChange::Snapshot));
+    bench.act(Act::Snapshots(SnapshotChange::Snapshot));
     bench
 }
 
@@ -90,7 +90,7 @@ pub(super) fn attr(bench: &Bench) -> Attr {
 
 pub(super) fn content(bench: &Bench, file: InodeId, snapshot: u32) -> Vec<Extent> {
     let reader = bench.reader();
-    let past = Past {
+    let past = SnapshotView {
         read: &reader.view_tables(),
         snapshot,
     };
@@ -155,7 +155,7 @@ fn a_truncation_leaves_a_prefix_after_each_step_and_takes_effect_once() {
         assert!(all.starts_with(&now) && (1..=1024).contains(&(left - now.len())));
         left = now.len();
         assert_eq!(attr(bench).size, all[left].file_offset);
-        bench.act(Act::History(HistoryChange::Snapshot));
+        bench.act(Act::Snapshots(SnapshotChange::Snapshot));
         bench.assert_consistent();
     });
     bench.change(resizing(50_000), Grant::Nothing);
@@ -299,7 +299,7 @@ fn the_end_of_a_session_leaves_the_rows_of_its_removed_files_to_later_steps() {
         };
         bench.change(tag, Grant::Nothing);
     }
-    bench.act(Act::History(HistoryChange::Snapshot));
+    bench.act(Act::Snapshots(SnapshotChange::Snapshot));
     for file in files {
         bench.change(
             Change::removal(InodeId::ROOT, name(&file.to_string()), false, None),

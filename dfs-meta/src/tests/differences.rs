@@ -8,8 +8,8 @@ use crate::{
     },
     tables::{
         key::{Key, all},
-        rows::{HistoryRow, XattrRow},
-        snapshot::Past,
+        rows::{SnapshotsRow, XattrRow},
+        snapshot::SnapshotView,
         txn::Rows,
     },
 };
@@ -17,7 +17,9 @@ use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
     name::Name,
-    service::{Asker, Difference, DifferenceKind as Kind, PastAnswer, PastQuery, PastRequest},
+    service::{
+        Asker, Difference, DifferenceKind as Kind, SnapshotAnswer, SnapshotQuery, SnapshotRequest,
+    },
 };
 use std::collections::BTreeSet;
 
@@ -29,12 +31,17 @@ struct Oracle<'a> {
 }
 
 impl Oracle<'_> {
-    fn ask(&self, snapshot: u32, path: &[Name], query: PastQuery) -> Result<PastAnswer, FsError> {
+    fn ask(
+        &self,
+        snapshot: u32,
+        path: &[Name],
+        query: SnapshotQuery,
+    ) -> Result<SnapshotAnswer, FsError> {
         let asker = Asker {
             path: [&self.asker.path, path].concat(),
             ..self.asker.clone()
         };
-        let request = PastRequest {
+        let request = SnapshotRequest {
             base: asker.root,
             asker,
             knows_groups: true,
@@ -50,8 +57,8 @@ impl Oracle<'_> {
             let step = |at: Attr, name| Some(self.reader.lookup(at.inode, name).ok()?.answer);
             return Ok(self.asker.path.iter().chain(path).try_fold(root, step));
         }
-        match self.ask(snapshot, path, PastQuery::Stat) {
-            Ok(PastAnswer::Attr(attr)) => Ok(Some(attr)),
+        match self.ask(snapshot, path, SnapshotQuery::Stat) {
+            Ok(SnapshotAnswer::Attr(attr)) => Ok(Some(attr)),
             Err(FsError::NotFound | FsError::NotDirectory) => Ok(None),
             Err(FsError::NotInSnapshot(_)) => Err(Kind::Missing),
             Err(FsError::Denied(_)) => Err(Kind::Denied),
@@ -75,15 +82,15 @@ impl Oracle<'_> {
                     .collect(),
             );
         }
-        match self.ask(snapshot, path, PastQuery::List(None)).ok()? {
-            PastAnswer::Page(all, None) => Some(all.into_iter().map(|one| one.name).collect()),
+        match self.ask(snapshot, path, SnapshotQuery::List(None)).ok()? {
+            SnapshotAnswer::Page(all, None) => Some(all.into_iter().map(|one| one.name).collect()),
             other => panic!("{other:?}"),
         }
     }
 
     fn xattrs(&self, snapshot: u32, of: &Attr) -> Vec<(Vec<u8>, Vec<u8>)> {
         let read = &self.reader.view_tables();
-        let rows = Past { read, snapshot }.all::<XattrRow>(all::xattrs(of.inode));
+        let rows = SnapshotView { read, snapshot }.all::<XattrRow>(all::xattrs(of.inode));
         Vec::from_iter(rows.unwrap().iter().map(|one| match one.key() {
             Key::Xattr { name, .. } => (name.to_vec(), one.row.0.to_vec()),
             other => panic!("{other:?}"),
@@ -146,7 +153,7 @@ fn expected(reader: &Reader, asker: &Asker, snapshots: [u32; 2]) -> Vec<Differen
 /// Compares two instants that `pick` chooses, with a random pace, memory and start. `pick` returns
 /// a number below its argument.
 pub(super) fn check(reader: &Reader, asker: &Asker, mut pick: impl FnMut(usize) -> usize) {
-    let history = reader.view_tables().row::<HistoryRow>(()).unwrap();
+    let history = reader.view_tables().row::<SnapshotsRow>(()).unwrap();
     let mut all = Vec::from_iter(
         history
             .unwrap_or_default()

@@ -6,13 +6,13 @@ use super::bounds::{
 use crate::{
     bench::{Bench, SESSION, name},
     command::{
-        Act, BackupChange, CompactionStep, Grant, HistoryChange, Level, MarkChange, Move, Outcome,
-        ReplicaNews, Visit,
+        Act, BackupChange, CompactionStep, Grant, Level, MarkChange, Move, Outcome, ReplicaNews,
+        SnapshotChange, Visit,
     },
     reader::{Runs, Stretch, retained, search, splits_clones},
     tables::{
         damage::Damage,
-        rows::{BackupRow, FragmentedRow, HistoryRow},
+        rows::{BackupRow, FragmentedRow, SnapshotsRow},
         txn::{Rows, Txn},
     },
 };
@@ -131,7 +131,7 @@ fn extents_join_once_no_snapshot_lies_between_them() {
     assert_eq!((content(&bench, FILE, 0), past.len()), (past, 2500));
     let apart = runs(&bench).unwrap();
     assert_eq!((apart.runs.len(), apart.unjoined), (1, 4999));
-    tamper(&bench, |txn| txn.put((), &HistoryRow::default()));
+    tamper(&bench, |txn| txn.put((), &SnapshotsRow::default()));
     assert!(matches!(bench.step(join.clone()), Outcome::Unfinished(_)));
     bench.act(join);
     assert_eq!(content(&bench, FILE, NOW), [pages(OTHER, 0, 0, 5000)]);
@@ -195,7 +195,7 @@ fn a_gather_splits_the_extents_of_few_clones() {
 fn a_conflict_copy_has_all_extents_of_an_old_image() {
     let all = scattered(BLOCK, 0..270_000);
     let mut bench = with_file(&all, u32::MAX);
-    bench.act(Act::History(HistoryChange::Snapshot));
+    bench.act(Act::Snapshots(SnapshotChange::Snapshot));
     assert_eq!(bench.act(delivery(&attr(&bench), 100..104)), Outcome::Done);
     let reader = bench.reader();
     let find = |at, text| reader.lookup(at, &name(text)).unwrap().answer.inode;

@@ -5,7 +5,7 @@ use super::{
     ClusterEvent, ColdRule, ColdSetting, Condition, DiffPage, DiffRequest, Erasing, Facts, Fleet,
     Hindrances, Holders, LastCopies, Leave, Offsite, OffsiteChange, OffsiteDetails, PolicyStatus,
     QuotaRule, QuotaStatus, Removals, Status, UsagePart, UsageRequest, Wanted,
-    snapshots::{Asker, PastEntries, Retention, Snapshots, Subject, UndoAnswer, UndoRequest},
+    snapshots::{Asker, Retention, SnapshotEntries, Snapshots, Subject, UndoAnswer, UndoRequest},
     usage::{CauseSpace, DirectorySpace, Eviction, SnapshotSpace},
 };
 use crate::{
@@ -131,7 +131,7 @@ pub trait Admin {
         asker: Asker,
         subject: Subject,
         after: Option<Name>,
-    ) -> Result<PastEntries, FsError>;
+    ) -> Result<SnapshotEntries, FsError>;
 
     /// Starts an undo unless its token is known, and returns its progress within a second. The
     /// undo continues without the caller, also under a new leader. A dry run changes nothing.

@@ -1,6 +1,6 @@
 //! The master's RPC service for clients: sessions, namespace operations, file layouts and locks.
 
-use super::snapshots::{PastAnswer, PastRequest};
+use super::snapshots::{SnapshotAnswer, SnapshotRequest};
 use crate::{
     activity::{ActivityReport, Users},
     attr::Attr,
@@ -188,7 +188,10 @@ pub trait Master {
     async fn describe_mount(session: SessionId, health: MountHealth) -> Result<(), FsError>;
 
     /// Reads a snapshot for a user.
-    async fn past(session: SessionId, request: PastRequest) -> Result<Logged<PastAnswer>, FsError>;
+    async fn past(
+        session: SessionId,
+        request: SnapshotRequest,
+    ) -> Result<Logged<SnapshotAnswer>, FsError>;
 
     /// Replaces the snapshots that must not expire while the session lasts.
     async fn pin(session: SessionId, snapshots: Vec<u32>) -> Result<Logged<()>, FsError>;

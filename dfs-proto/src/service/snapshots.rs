@@ -153,7 +153,7 @@ pub struct Forgotten {
 
 /// A name as a snapshot has it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PastEntry {
+pub struct SnapshotEntry {
     /// The name.
     pub name: Name,
     /// The attributes in the snapshot.
@@ -167,14 +167,14 @@ pub struct PastEntry {
     pub remover: Option<(u32, String)>,
 }
 
-/// A page, and the [`PastEntry::remover`] of each entry.
-pub type Removals = (PastEntries, Vec<Option<(u32, String)>>);
+/// A page, and the [`SnapshotEntry::remover`] of each entry.
+pub type Removals = (SnapshotEntries, Vec<Option<(u32, String)>>);
 
 /// A page of a directory's removed names, or all versions of one name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct PastEntries {
+pub struct SnapshotEntries {
     /// Removed names in byte order, or versions from the oldest. A page may be empty.
-    pub entries: Vec<PastEntry>,
+    pub entries: Vec<SnapshotEntry>,
     /// The name after which the next page begins; `None` on the last page.
     pub next: Option<Name>,
 }
@@ -330,7 +330,7 @@ pub const NAME_CACHED: Duration = Duration::from_secs(1);
 
 /// A question about one path of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PastRequest {
+pub struct SnapshotRequest {
     /// The caller. Its path leads from `base` to the subject, with the names of the snapshot.
     pub asker: Asker,
     /// Unless this is set, a permission must hold for any further groups of the user.
@@ -340,12 +340,12 @@ pub struct PastRequest {
     /// The number of the snapshot.
     pub snapshot: u32,
     /// The question.
-    pub query: PastQuery,
+    pub query: SnapshotQuery,
 }
 
-/// The questions about the past, each with its [`PastAnswer`].
+/// The questions about the past, each with its [`SnapshotAnswer`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum PastQuery {
+pub enum SnapshotQuery {
     /// `Snapshots` that have the base directory, oldest first. Number and path do not count.
     Snapshots,
     /// `Attr`.
@@ -360,15 +360,15 @@ pub enum PastQuery {
     Xattr(Option<Bytes>),
 }
 
-/// The answer to a [`PastQuery`].
+/// The answer to a [`SnapshotQuery`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum PastAnswer {
+pub enum SnapshotAnswer {
     /// A directory in each snapshot.
-    Snapshots(Vec<PastDirectory>),
+    Snapshots(Vec<SnapshotDirectory>),
     /// Attributes.
     Attr(Attr),
     /// Entries in byte order, and the name after which more may follow. A page may be empty.
-    Page(Vec<PastName>, Option<Name>),
+    Page(Vec<SnapshotName>, Option<Name>),
     /// Attributes and content.
     View(View),
     /// A value.
@@ -377,7 +377,7 @@ pub enum PastAnswer {
 
 /// A directory as one snapshot has it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PastDirectory {
+pub struct SnapshotDirectory {
     /// The number of the snapshot.
     pub snapshot: u32,
     /// Its time.
@@ -390,7 +390,7 @@ pub struct PastDirectory {
 
 /// An entry of a directory in a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PastName {
+pub struct SnapshotName {
     /// The name.
     pub name: Name,
     /// The inode.

@@ -22,8 +22,8 @@ use dfs_master::leader::Leader;
 use dfs_meta::tables::{
     damage::Damage,
     key::all,
-    rows::{HistoryRow, InodeRow, LateRow, RedoRow},
-    snapshot::Past,
+    rows::{InodeRow, LateRow, RedoRow, SnapshotsRow},
+    snapshot::SnapshotView,
     txn::Rows,
 };
 use dfs_proto::{attr::SetAttr, id::InodeId, wire::within};
@@ -216,7 +216,7 @@ async fn snapshot(world: &World, dfs: &Dfs, files: [InodeId; 3]) -> Result<(), S
     let leader = world.masters.leader().ok_or("no leader")?;
     let read = &leader.reader.view_tables();
     let history = read
-        .row::<HistoryRow>(())
+        .row::<SnapshotsRow>(())
         .expect("is readable")
         .unwrap_or_default();
     let snapshot = history
@@ -225,7 +225,7 @@ async fn snapshot(world: &World, dfs: &Dfs, files: [InodeId; 3]) -> Result<(), S
         .expect("has just been taken")
         .number;
     let [log, data, heard] =
-        extents(|file| Past { read, snapshot }.row(file), files).expect("they are older");
+        extents(|file| SnapshotView { read, snapshot }.row(file), files).expect("they are older");
     if log < acknowledged.max(data).max(heard) {
         world.book().violated(format!(
             "R2: a snapshot has {log} records of {acknowledged}, with data for {data}, and {heard} were heard of"

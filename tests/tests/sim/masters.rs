@@ -10,7 +10,7 @@ use dfs_master::{
     daemon::{DaemonError, Services, Stores, start_on},
     leader::Leader,
 };
-use dfs_meta::{apply::Storage, command::HistoryChange, tables::txn::MemoryTables};
+use dfs_meta::{apply::Storage, command::SnapshotChange, tables::txn::MemoryTables};
 use dfs_proto::service::{Alarm, Retention};
 use std::{
     cell::{Cell, RefCell},
@@ -327,8 +327,8 @@ async fn run(world: &World, place: Place) -> Result<(), DaemonError> {
         .insert(machine.place, Arc::clone(&services));
     // A short retention makes snapshots expire during the storm. A failure ends the master too.
     if let Some(leader) = services.leader().filter(|_| !masters.retains_long.get()) {
-        let retain = HistoryChange::Retain(Retention::of(6, 1, 1));
-        let _ = leader.snapshots.change_history(retain).await;
+        let retain = SnapshotChange::Retain(Retention::of(6, 1, 1));
+        let _ = leader.snapshots.change_snapshots(retain).await;
     }
     tokio::select! {
         biased;

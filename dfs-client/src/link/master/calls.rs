@@ -10,7 +10,7 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     mount::MountHealth,
-    service::{PastAnswer, PastRequest},
+    service::{SnapshotAnswer, SnapshotRequest},
     session::{BadReplica, Notices, Watch, late::Step},
     view::Space,
     volume::{Standing, Tenure, VolumeCall},
@@ -114,7 +114,7 @@ fn last_restricted<'a>(steps: impl Iterator<Item = &'a Step>) -> Option<InodeId>
 
 impl Master {
     /// Asks about a snapshot. The answer obeys this session's own deferred changes (H6).
-    pub(crate) async fn past(&self, request: &PastRequest) -> Result<PastAnswer, Error> {
+    pub(crate) async fn past(&self, request: &SnapshotRequest) -> Result<SnapshotAnswer, Error> {
         let session = self.session().await?;
         let about = match request.asker.is_privileged {
             true => None,

@@ -2,14 +2,14 @@
 //!
 //! An offset in a directory is the position of an entry, after `.` and `..`.
 
-use super::state::{Cursor, Entry, Held, Past, Visitor, asked, request, unfitting};
+use super::state::{Cursor, Entry, Held, Snapshots, Visitor, asked, request, unfitting};
 use crate::{
     metrics::Verb,
     requests::{answer::Refuse, attr, listing::reading::Page, read_ahead},
 };
-use dfs_client::{Error, PastFile, Seek};
+use dfs_client::{Error, Seek, SnapshotFile};
 use dfs_proto::{
-    service::{PastAnswer, PastQuery},
+    service::{SnapshotAnswer, SnapshotQuery},
     view::{Content, View},
 };
 use fuser::{
@@ -19,14 +19,14 @@ use fuser::{
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-impl Past {
-    async fn file<'a>(&self, held: &'a Held) -> Result<&'a PastFile, Error> {
+impl Snapshots {
+    async fn file<'a>(&self, held: &'a Held) -> Result<&'a SnapshotFile, Error> {
         let request = || {
             request(
                 &held.visitor,
                 held.inode.place.tree,
                 held.inode.path(),
-                PastQuery::Open,
+                SnapshotQuery::Open,
             )
         };
         held.file
@@ -112,12 +112,12 @@ impl Past {
             &Visitor::current(),
             inode.place.tree,
             inode.path(),
-            PastQuery::View(0),
+            SnapshotQuery::View(0),
         );
         let dfs = self.dfs.clone();
         let work = async move {
             match dfs.past(&request).await? {
-                PastAnswer::View(View {
+                SnapshotAnswer::View(View {
                     content: Content::Inline(target),
                     ..
                 }) => Ok(target),
@@ -140,7 +140,7 @@ const DOTS: [&str; 2] = [".", ".."];
 /// The most entries of one reply.
 const ENTRIES_MAX: usize = 1024;
 
-impl Past {
+impl Snapshots {
     async fn advance(&self, held: &Held, cursor: &mut Cursor) -> Result<(), Error> {
         let (tree, since) = (held.inode.place.tree, Instant::now());
         let (entries, next): (Vec<Entry>, _) = match tree.snapshot {
@@ -153,9 +153,9 @@ impl Past {
                 )
             }
             Some(_) => {
-                let query = PastQuery::List(cursor.next.clone());
+                let query = SnapshotQuery::List(cursor.next.clone());
                 let request = request(&held.visitor, tree, held.inode.path(), query);
-                let PastAnswer::Page(all, next) = self.dfs.past(&request).await? else {
+                let SnapshotAnswer::Page(all, next) = self.dfs.past(&request).await? else {
                     return Err(unfitting());
                 };
                 (

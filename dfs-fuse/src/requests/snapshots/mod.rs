@@ -8,4 +8,4 @@ mod names;
 mod pins;
 mod state;
 
-pub(crate) use state::{Past, View};
+pub(crate) use state::{Snapshots, View};

@@ -2,7 +2,7 @@
 
 use super::{
     inodes::{Inode, Place, Tree},
-    state::{Past, Visitor, asked, request, unfitting},
+    state::{Snapshots, Visitor, asked, request, unfitting},
 };
 use crate::{
     metrics::Verb,
@@ -17,7 +17,7 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     name::Name,
-    service::{NAME_CACHED, PastAnswer, PastQuery, User},
+    service::{NAME_CACHED, SnapshotAnswer, SnapshotQuery, User},
 };
 use fuser::{Errno, Generation, INodeNo, ReplyEntry, ReplyXattr};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -34,7 +34,7 @@ const ATTR_TIMEOUT: Duration = Duration::from_secs(60);
 const CAPABILITY: &[u8] = b"security.capability";
 const TRUSTED: &[u8] = b"trusted.";
 
-impl Past {
+impl Snapshots {
     /// Whether the current caller finds the hidden directory under this name. `None` if no user gets it there.
     ///
     /// A server that maps requests to paths must not serve the past. It often owns its files, so permissions do not stop it.
@@ -76,7 +76,7 @@ impl Past {
         }))
     }
 
-    /// Replies with the hidden directory that [`Past::find_snapdir`] has described.
+    /// Replies with the hidden directory that [`Snapshots::find_snapdir`] has described.
     pub(crate) fn enter(&self, reply: ReplyEntry, attr: Attr) {
         let tree = Tree {
             base: attr.inode,
@@ -257,9 +257,9 @@ impl Past {
                 &visitor,
                 inode.place.tree,
                 inode.path(),
-                PastQuery::Xattr(name.clone()),
+                SnapshotQuery::Xattr(name.clone()),
             );
-            let PastAnswer::Bytes(bytes) = dfs.past(&request).await? else {
+            let SnapshotAnswer::Bytes(bytes) = dfs.past(&request).await? else {
                 return Err(unfitting());
             };
             if acl == Some(AclKind::Access) {

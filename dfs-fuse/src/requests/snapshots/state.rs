@@ -14,7 +14,7 @@ use crate::{
     },
     top,
 };
-use dfs_client::{Dfs, Error, PastFile, Program};
+use dfs_client::{Dfs, Error, Program, SnapshotFile};
 use dfs_host::{
     journal::{Recorded, Topic},
     procfs::{self, status_field},
@@ -24,7 +24,7 @@ use dfs_proto::{
     attr::{Attr, FileKind, SET_GROUP, SET_USER},
     id::InodeId,
     name::Name,
-    service::{Asker, PastAnswer, PastDirectory, PastQuery, PastRequest, User},
+    service::{Asker, SnapshotAnswer, SnapshotDirectory, SnapshotQuery, SnapshotRequest, User},
 };
 use fuser::{Errno, FileHandle, INodeNo};
 use lru::LruCache;
@@ -91,7 +91,7 @@ pub(super) struct Cursor {
 pub(super) struct Held {
     pub(super) inode: Arc<Inode>,
     pub(super) visitor: Visitor,
-    pub(super) file: OnceCell<PastFile>,
+    pub(super) file: OnceCell<SnapshotFile>,
     pub(super) cursor: tokio::sync::Mutex<Cursor>,
     _use: Option<Use>,
     record: OnceLock<Recorded>,
@@ -102,7 +102,7 @@ pub(super) type Lookup = (Visitor, u64, Name);
 
 /// The past of one mount.
 #[derive(Debug)]
-pub(crate) struct Past {
+pub(crate) struct Snapshots {
     pub(super) dfs: Dfs,
     pub(super) answers: Answers,
     pub(crate) view: View,
@@ -116,9 +116,9 @@ pub(crate) struct Past {
     next_handle: AtomicU64,
 }
 
-impl Past {
-    pub(crate) fn new(dfs: &Dfs, answers: &Answers, view: View) -> Arc<Past> {
-        Arc::new(Past {
+impl Snapshots {
+    pub(crate) fn new(dfs: &Dfs, answers: &Answers, view: View) -> Arc<Snapshots> {
+        Arc::new(Snapshots {
             next_handle: dfs.journal().first_number().into(),
             dfs: dfs.clone(),
             answers: answers.clone(),
@@ -165,9 +165,9 @@ impl Past {
     /// Reads the predecessor's records, before the journal begins a generation.
     pub(crate) fn records(
         journal: &dfs_client::Journal,
-    ) -> std::io::Result<impl FnOnce(&Past) + Send + use<>> {
+    ) -> std::io::Result<impl FnOnce(&Snapshots) + Send + use<>> {
         let (places, opened): (Vec<Place>, Vec<Opened>) = (journal.read()?, journal.read()?);
-        Ok(move |past: &Past| {
+        Ok(move |past: &Snapshots| {
             // A copy may be between two files.
             let numbers = places.iter().filter_map(|place| place.tree.snapshot);
             numbers.for_each(|snapshot| drop(past.pins.hold(snapshot, None)));
@@ -313,10 +313,10 @@ impl Past {
     ) -> Result<Attr, Error> {
         match self
             .dfs
-            .past(&request(visitor, tree, path, PastQuery::Stat))
+            .past(&request(visitor, tree, path, SnapshotQuery::Stat))
             .await?
         {
-            PastAnswer::Attr(attr) => Ok(attr),
+            SnapshotAnswer::Attr(attr) => Ok(attr),
             _ => Err(unfitting()),
         }
     }
@@ -325,17 +325,22 @@ impl Past {
         &self,
         visitor: &Visitor,
         base: InodeId,
-    ) -> Result<Vec<PastDirectory>, Error> {
+    ) -> Result<Vec<SnapshotDirectory>, Error> {
         let tree = Tree {
             base,
             snapshot: None,
         };
         match self
             .dfs
-            .past(&request(visitor, tree, Vec::new(), PastQuery::Snapshots))
+            .past(&request(
+                visitor,
+                tree,
+                Vec::new(),
+                SnapshotQuery::Snapshots,
+            ))
             .await?
         {
-            PastAnswer::Snapshots(all) => Ok(all),
+            SnapshotAnswer::Snapshots(all) => Ok(all),
             _ => Err(unfitting()),
         }
     }
@@ -345,10 +350,10 @@ pub(super) fn request(
     visitor: &Visitor,
     tree: Tree,
     path: Vec<Name>,
-    query: PastQuery,
-) -> PastRequest {
+    query: SnapshotQuery,
+) -> SnapshotRequest {
     let ((user, knows_groups), is_privileged) = (visitor.user(), visitor.is_root());
-    PastRequest {
+    SnapshotRequest {
         asker: Asker {
             user,
             is_privileged,

@@ -6,7 +6,7 @@ use dfs_proto::{
     change::{Changed, Logged},
     error::FsError,
     id::{BlockId, InodeId, SessionId},
-    service::{MasterResponse, PastAnswer, Taken},
+    service::{MasterResponse, SnapshotAnswer, Taken},
     session::{Event, Events, SpaceGrant, acquire::Acquired},
 };
 
@@ -118,11 +118,13 @@ impl Reply<'_> {
         }
     }
 
-    fn past(self, answer: &mut PastAnswer) {
+    fn past(self, answer: &mut SnapshotAnswer) {
         match answer {
-            PastAnswer::Snapshots(all) => all.iter_mut().for_each(|one| self.attr(&mut one.attr)),
-            PastAnswer::Attr(attr) => self.attr(attr),
-            PastAnswer::Page(..) | PastAnswer::View(_) | PastAnswer::Bytes(_) => {}
+            SnapshotAnswer::Snapshots(all) => {
+                all.iter_mut().for_each(|one| self.attr(&mut one.attr))
+            }
+            SnapshotAnswer::Attr(attr) => self.attr(attr),
+            SnapshotAnswer::Page(..) | SnapshotAnswer::View(_) | SnapshotAnswer::Bytes(_) => {}
         }
     }
 

@@ -12,7 +12,7 @@ use crate::{
     tables::{
         damage::Damage,
         level::{self, Level},
-        rows::{BlockRow, HistoryRow, InodeRow, RunningRow, UndoRow, UseId, Wants},
+        rows::{BlockRow, InodeRow, RunningRow, SnapshotsRow, UndoRow, UseId, Wants},
         txn::{Rows, Txn},
     },
 };
@@ -157,14 +157,14 @@ pub fn swap(
 
 /// The snapshots, unless no extents may join now. An undo resumes a large file after an extent's offset,
 /// which a join could pass over.
-pub(super) fn joinable_history(txn: &Txn<'_>) -> Result<Option<HistoryRow>, Damage> {
+pub(super) fn joinable_history(txn: &Txn<'_>) -> Result<Option<SnapshotsRow>, Damage> {
     let is_undoing = txn
         .row::<UndoRow>(())?
         .is_some_and(|undo| undo.is_running())
         || txn
             .row::<RunningRow>(())?
             .is_some_and(|all| all.0.values().any(|one| one.partial.is_some()));
-    let history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    let history = txn.row::<SnapshotsRow>(())?.unwrap_or_default();
     Ok((!is_undoing).then_some(history))
 }
 
@@ -241,7 +241,7 @@ fn with_copies(extent: Extent, parts: &[(Extent, Extent)]) -> Vec<Extent> {
 /// which are collected whole.
 fn point(
     txn: &mut Txn<'_>,
-    history: Option<&HistoryRow>,
+    history: Option<&SnapshotsRow>,
     map @ Map { inode, generation }: Map,
     parts: &[(Extent, Extent)],
 ) -> Result<bool, Damage> {

@@ -11,7 +11,7 @@ use crate::{
         damage::Damage,
         key::Key,
         rows::{Aim, Cause, DirentRow, InodeRow, Snapshot},
-        snapshot::Past,
+        snapshot::SnapshotView,
         txn::Rows,
         version::{End, unstamped},
     },
@@ -113,7 +113,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
             return Ok(Err(UndoRefusal::NoSnapshot(oldest)));
         };
         let (read, snapshot) = (&(self.view)(), found.number);
-        let entry = query::entry_in(&Past { read, snapshot }, &self.sight, places, name)?;
+        let entry = query::entry_in(&SnapshotView { read, snapshot }, &self.sight, places, name)?;
         let aim = entry.map(|(directory, _)| {
             (
                 Aim::Name {
@@ -176,7 +176,10 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
             let mut walk = Walk::at(None);
             walk.enter(one.inode, Names::Ended(snapshot), ());
             let oldest = self.start(walk, start)?.1;
-            let (read, at) = (&(self.view)(), |read, snapshot| Past { read, snapshot });
+            let (read, at) = (&(self.view)(), |read, snapshot| SnapshotView {
+                read,
+                snapshot,
+            });
             let before = one.source(read, &self.sight.history, oldest)?;
             let entry = at(read, before).row::<DirentRow>((directory, name))?;
             if entry.is_some_and(|entry| entry.inode == one.inode) {
@@ -347,7 +350,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
             if row.is_directory() {
                 walk.enter(inode, Names::In(NOW), ());
             } else if is_new(Key::Inode(inode))? {
-                let old = tree::linked(&Past { read, snapshot }, inode)?;
+                let old = tree::linked(&SnapshotView { read, snapshot }, inode)?;
                 if old.is_none_or(|old| old.data_version != row.data_version) {
                     return Ok(false);
                 }
@@ -447,7 +450,7 @@ impl Start {
         self.met = directory;
         let numbers = sight.history.snapshots.iter().rev().map(|one| one.number);
         for snapshot in numbers.filter(|number| *number <= last) {
-            match tree::linked(&Past { read, snapshot }, directory)? {
+            match tree::linked(&SnapshotView { read, snapshot }, directory)? {
                 Some(row) if row.ctime >= began => self.touched = self.touched.min(snapshot),
                 _ => break,
             }

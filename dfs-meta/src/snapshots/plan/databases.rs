@@ -10,7 +10,7 @@ use crate::{
     tables::{
         damage::Damage,
         rows::{Cause, DirentRow, InodeRow},
-        snapshot::Past,
+        snapshot::SnapshotView,
         txn::Rows,
     },
 };
@@ -41,7 +41,7 @@ impl Databases {
     /// everything that its `command` has removed.
     pub(super) fn have_outlived(
         &mut self,
-        (past, sight): (&Past<'_, impl Rows>, &Sight),
+        (past, sight): (&SnapshotView<'_, impl Rows>, &Sight),
         (request, command): (&UndoRequest, Option<(Cause, u32)>),
         (entry @ (directory, name), inode): ((InodeId, &Name), InodeId),
     ) -> Result<bool, Damage> {
@@ -69,7 +69,7 @@ impl Databases {
 
 /// Whether a name is a log of SQLite whose database has outlived it.
 fn is_stale_log(
-    past: &Past<'_, impl Rows>,
+    past: &SnapshotView<'_, impl Rows>,
     sight: &Sight,
     (directory, name): (InodeId, &Name),
     log: InodeId,
@@ -88,7 +88,7 @@ fn is_stale_log(
 
 /// The command that has removed an entry of a snapshot.
 fn remover(
-    past: &Past<'_, impl Rows>,
+    past: &SnapshotView<'_, impl Rows>,
     sight: &Sight,
     (directory, name): (InodeId, &Name),
 ) -> Result<Option<Cause>, Damage> {
@@ -99,7 +99,7 @@ fn remover(
 
 /// The marks of the database in a directory, with their inodes.
 fn marks_in(
-    past: &Past<'_, impl Rows>,
+    past: &SnapshotView<'_, impl Rows>,
     directory: InodeId,
 ) -> Result<Vec<(Name, InodeId)>, Damage> {
     for marks in DATABASE_MARKS {
@@ -130,7 +130,8 @@ fn breaker(
         let snapshot = sight.latest(read, *mark)?;
         if snapshot != NOW
             && tree::present(read, directory, name)?.is_none()
-            && let Some(cause) = remover(&Past { read, snapshot }, sight, (directory, name))?
+            && let Some(cause) =
+                remover(&SnapshotView { read, snapshot }, sight, (directory, name))?
         {
             return Ok(Some(cause));
         }
@@ -139,7 +140,7 @@ fn breaker(
 }
 
 fn fate_around(
-    past: &Past<'_, impl Rows>,
+    past: &SnapshotView<'_, impl Rows>,
     sight: &Sight,
     mut directory: InodeId,
 ) -> Result<Fate, Damage> {
@@ -148,7 +149,7 @@ fn fate_around(
         let marks = marks_in(past, directory)?;
         if let Some((name, mark)) = marks.first().cloned() {
             let snapshot = sight.latest(read, mark)?;
-            let last = Past { read, snapshot };
+            let last = SnapshotView { read, snapshot };
             // A new database may have been created in the emptied directory.
             let both = tree::present(read, directory, &name)?.zip(tree::linked(&last, mark)?);
             let is_replaced = both.is_some_and(|((_, now), old)| !tree::is_back(&now, &old));

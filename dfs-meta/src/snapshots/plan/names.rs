@@ -18,7 +18,7 @@ use crate::{
     tables::{
         damage::Damage,
         rows::{Aim, Cause, DirentRow, InodeRow, Job},
-        snapshot::Past,
+        snapshot::SnapshotView,
         txn::Rows,
         version::End,
     },
@@ -202,7 +202,7 @@ impl Plan {
 
     /// Enters a present directory, and reports it if the trash or an eviction has cost the command a file there.
     fn enter_present(&mut self, read: &impl Rows, inode: InodeId) -> Result<(), Damage> {
-        let state = |(_, snapshot)| tree::linked(&Past { read, snapshot }, inode);
+        let state = |(_, snapshot)| tree::linked(&SnapshotView { read, snapshot }, inode);
         let old = self.command.map(state).transpose()?.flatten();
         if self.incomplete.contains(&inode) || self.lacks_names(read, inode, old.as_ref())? {
             let path = self.walk.path(false);
@@ -277,7 +277,7 @@ impl Plan {
         // A restored directory has the entries of snapshot `last` already.
         let is_absent = newest < last
             && (visit.with.is_none()
-                || Past {
+                || SnapshotView {
                     read,
                     snapshot: last,
                 }
@@ -290,7 +290,9 @@ impl Plan {
                 let history = &self.sight.history;
                 let snapshot = one.source(read, history, oldest)?;
                 let has_name = history.newest_in(snapshot..snapshot + 1).is_some()
-                    && Past { read, snapshot }.row::<DirentRow>(entry)?.is_some();
+                    && SnapshotView { read, snapshot }
+                        .row::<DirentRow>(entry)?
+                        .is_some();
                 if has_name { snapshot } else { newest }
             }
             _ => return self.other(read, visit, &one, last).map(|()| None),
@@ -363,7 +365,9 @@ impl Plan {
         snapshot: u32,
     ) -> Result<(), Damage> {
         let entry = (visit.directory, &visit.name);
-        if (Past { read, snapshot }).row::<DirentRow>(entry)?.is_none()
+        if (SnapshotView { read, snapshot })
+            .row::<DirentRow>(entry)?
+            .is_none()
             && self
                 .sight
                 .lists(read, one.snapshot.number, visit.directory)?
@@ -389,7 +393,7 @@ impl Plan {
             name,
             ..
         } = wanted;
-        let past = Past { read, snapshot };
+        let past = SnapshotView { read, snapshot };
         let found = past.row::<DirentRow>(entry)?;
         let (Some(DirentRow { inode, .. }), true) =
             (found, self.sight.lists(read, snapshot, entry.0)?)
@@ -530,7 +534,7 @@ impl Plan {
             return Ok((!is_apart).then_some(copy));
         }
         match tree::linked(
-            &Past {
+            &SnapshotView {
                 read,
                 snapshot: NOW,
             },

@@ -10,7 +10,7 @@ use crate::{
         damage::Damage,
         key::{KeyBytes, all},
         rows::{DirentRow, InodeRow},
-        snapshot::Past,
+        snapshot::SnapshotView,
         txn::Rows,
     },
 };
@@ -99,7 +99,7 @@ impl<T: Copy> Walk<T> {
         with: T,
     ) -> Result<(), Damage> {
         let row = tree::linked(
-            &Past {
+            &SnapshotView {
                 read,
                 snapshot: NOW,
             },
@@ -139,7 +139,7 @@ impl<T: Copy> Walk<T> {
             (Names::In(snapshot), Some(after)) if frame.page.is_empty() => {
                 let entries = all::entries(frame.directory);
                 let (mut page, next) =
-                    Past { read, snapshot }.page::<DirentRow>(entries, after, PAGE)?;
+                    SnapshotView { read, snapshot }.page::<DirentRow>(entries, after, PAGE)?;
                 page.sort_unstable_by_key(|one| one.row.cookie);
                 for one in page.iter().rev() {
                     frame.page.push((tree::name_of(one.key())?, one.row.inode));
@@ -182,7 +182,7 @@ pub(super) struct Home {
 
 /// Whether a name has a log beside it now that differs from the one in `directory` of a snapshot.
 pub(super) fn has_newer_log(
-    past: &Past<'_, impl Rows>,
+    past: &SnapshotView<'_, impl Rows>,
     home: Home,
     directory: InodeId,
     name: &Name,
@@ -210,7 +210,7 @@ pub(super) fn present(
     snapshot: Option<u32>,
 ) -> Result<Home, Damage> {
     let row = read.row::<InodeRow>(directory)?;
-    let old = snapshot.map(|snapshot| tree::linked(&Past { read, snapshot }, directory));
+    let old = snapshot.map(|snapshot| tree::linked(&SnapshotView { read, snapshot }, directory));
     // Earlier steps of this undo add entries, but restore the mtime.
     let has_not_gained = |old: &InodeRow| {
         row.as_ref()

@@ -13,7 +13,7 @@ use crate::{
     tables::{
         damage::Damage,
         key::{Key, KeyBytes},
-        rows::{HistoryRow, QuotaRow},
+        rows::{QuotaRow, SnapshotsRow},
         txn::Rows,
     },
 };
@@ -142,7 +142,7 @@ pub struct Census {
 impl Census {
     /// Begins a census.
     pub fn new(read: &impl Rows, is_short: bool) -> Result<Census, Damage> {
-        let history = read.row::<HistoryRow>(())?.unwrap_or_default();
+        let history = read.row::<SnapshotsRow>(())?.unwrap_or_default();
         Ok(Census {
             is_short,
             snapshots: history.snapshots.iter().map(|one| one.number).collect(),

@@ -28,7 +28,7 @@ pub enum Counter {
     /// `C e`: the number of the next snapshot.
     Era,
     /// `C h`: the retained snapshots.
-    History,
+    Snapshots,
     /// `C u`: the latest undo.
     Undo,
     /// The aims of the latest and of unfinished undos.
@@ -86,7 +86,7 @@ impl Counter {
             Counter::KeyNumber => b'k',
             Counter::Chapters => b'a',
             Counter::Era => b'e',
-            Counter::History => b'h',
+            Counter::Snapshots => b'h',
             Counter::Undo => b'u',
             Counter::Jobs => b'j',
             Counter::Running => b'J',
@@ -129,7 +129,7 @@ impl Counter {
             b'l' => Counter::Facts,
             b'c' => Counter::Late,
             b'e' => Counter::Era,
-            b'h' => Counter::History,
+            b'h' => Counter::Snapshots,
             b'u' => Counter::Undo,
             b'j' => Counter::Jobs,
             b'J' => Counter::Running,

@@ -41,8 +41,8 @@ pub use session::{
     AbandonedRow, LockRow, LockedRow, OpenRow, ProgressRow, Remembered, ReplyRow, SessionRow,
 };
 pub use snapshots::{
-    Aim, Cause, Claim, Cloning, EraRow, HistoryRow, Job, JobPin, JobsRow, Named, OffsiteRow,
-    PinsRow, Running, RunningRow, Snapshot, SnapshotSpaceRow, TrashRow, UndoRow, UndoneRow,
+    Aim, Cause, Claim, Cloning, EraRow, Job, JobPin, JobsRow, Named, OffsiteRow, PinsRow, Running,
+    RunningRow, Snapshot, SnapshotSpaceRow, SnapshotsRow, TrashRow, UndoRow, UndoneRow,
 };
 pub use trust::{AuditRow, IdentityRow, LenientRow, RenewalRow, SecurityRow};
 

@@ -47,14 +47,14 @@ pub struct Snapshot {
 
 /// The retained snapshots.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct HistoryRow {
+pub struct SnapshotsRow {
     /// The retention.
     pub retention: Retention,
     /// The snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
 }
 
-impl HistoryRow {
+impl SnapshotsRow {
     /// The newest retained snapshot among these numbers.
     pub fn newest_in(&self, numbers: Range<u32>) -> Option<Snapshot> {
         let below = self
@@ -86,7 +86,7 @@ impl UndoRow {
 }
 
 super::counter::counter!(EraRow, Era, "era");
-super::counter::counter!(HistoryRow, History, "history");
+super::counter::counter!(SnapshotsRow, Snapshots, "history");
 super::counter::counter!(UndoRow, Undo, "undo");
 
 /// An undo or clone in progress.
@@ -383,7 +383,7 @@ mod tests {
             seconds: 3,
             nanos: 0,
         };
-        let history = HistoryRow {
+        let history = SnapshotsRow {
             retention: Retention::default(),
             snapshots: vec![Snapshot {
                 number: 4,

@@ -13,7 +13,8 @@ use crate::tables::{
     row::{self, Row},
     rows::{
         BoundedRow, Claim, DirentRow, EndingRow, EraRow, ExtentId, ExtentRow, FormerPolicyRow,
-        HistoryRow, IndexRow, InodeRow, LinkRow, Moment, QuotaRuleRow, TrashRow, UseRow, VolumeRow,
+        IndexRow, InodeRow, LinkRow, Moment, QuotaRuleRow, SnapshotsRow, TrashRow, UseRow,
+        VolumeRow,
     },
     txn::{
         merge,
@@ -427,7 +428,7 @@ impl<'v> Txn<'v> {
     }
 
     fn apply(&mut self, key: Key<'_>, slot: Slot) {
-        if key == TrashRow::key(()) || key == HistoryRow::key(()) {
+        if key == TrashRow::key(()) || key == SnapshotsRow::key(()) {
             self.trashed = None;
         }
         self.changes.apply(ShortKey::of(&key.bytes()), slot);

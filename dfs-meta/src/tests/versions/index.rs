@@ -5,7 +5,7 @@ use super::{
     script::{Script, names},
 };
 use crate::{
-    command::{Act, HistoryChange},
+    command::{Act, SnapshotChange},
     fsck::{Fix, audit},
     snapshots::{
         diff::{Comparison, PRESENT, Side},
@@ -65,7 +65,7 @@ impl<R: Read> Read for Watched<R> {
 
 fn fill(bench: &mut Script) {
     while !index::is_complete(&bench.reader().view_tables()).unwrap() {
-        bench.act(Act::History(HistoryChange::Index));
+        bench.act(Act::Snapshots(SnapshotChange::Index));
     }
 }
 
@@ -141,7 +141,7 @@ fn collect(bench: &mut Script, sweep: &mut Sweep) -> usize {
         let keys = sweep.step(&read, 16).unwrap();
         rows += read.rows.get();
         drop(read);
-        bench.act(Act::History(HistoryChange::Collect(keys)));
+        bench.act(Act::Snapshots(SnapshotChange::Collect(keys)));
     }
     let left = query::expired(&reader.view_tables(), None, usize::MAX);
     assert!(left.unwrap().0.is_empty());
@@ -154,7 +154,9 @@ fn an_expiry_and_a_path_read_no_unrelated_version() {
     let file = bench.inode("/small/a").unwrap();
     bench.run("snap; put /small/a; snap; rm /small/a");
     rewrite_all(&mut bench);
-    bench.act(Act::History(HistoryChange::Expire(Retention::of(1, 0, 0))));
+    bench.act(Act::Snapshots(SnapshotChange::Expire(Retention::of(
+        1, 0, 0,
+    ))));
     let before = bench.count(all::inodes());
     assert!(collect(&mut bench, &mut Sweep::default()) < 20);
     assert_eq!(bench.count(all::inodes()), before - 1);
@@ -217,11 +219,13 @@ fn diff_and_expiry_are_right_beside_forgets_and_while_the_index_is_built() {
             match rng.random_range(0..300) {
                 0..8 => drop(bench.forget(&random::path(rng), None)),
                 8..12 => {
-                    bench.act(Act::History(HistoryChange::Expire(Retention::of(3, 1, 1))));
+                    bench.act(Act::Snapshots(SnapshotChange::Expire(Retention::of(
+                        3, 1, 1,
+                    ))));
                     collect(&mut bench, &mut sweep);
                 }
                 12 => drop(bench.act(Act::Fix(vec![Fix::Reindex]))),
-                13..120 if step > seed => drop(bench.act(Act::History(HistoryChange::Index))),
+                13..120 if step > seed => drop(bench.act(Act::Snapshots(SnapshotChange::Index))),
                 120..180 => {
                     let path = names(["/", "/", "/a"][rng.random_range(0..3)]);
                     let asker = Asker {

@@ -5,7 +5,7 @@ use super::{
     script::{Script, names},
 };
 use crate::{
-    command::{Act, HistoryChange, Outcome},
+    command::{Act, Outcome, SnapshotChange},
     snapshots::{
         audit,
         forget::Step,
@@ -22,8 +22,8 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
     service::{
-        Asker, OffsiteChange, OffsitePlan, PastAnswer, PastQuery, PastRequest, Retention, Subject,
-        UndoRequest, UndoScope, User,
+        Asker, OffsiteChange, OffsitePlan, Retention, SnapshotAnswer, SnapshotQuery,
+        SnapshotRequest, Subject, UndoRequest, UndoScope, User,
     },
     time::Timestamp,
     view::Content,
@@ -31,13 +31,13 @@ use dfs_proto::{
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn history(bench: &mut Script, change: HistoryChange) {
-    assert_eq!(bench.act(Act::History(change)), Outcome::Done);
+pub(super) fn history(bench: &mut Script, change: SnapshotChange) {
+    assert_eq!(bench.act(Act::Snapshots(change)), Outcome::Done);
 }
 
 fn name(bench: &mut Script) -> u32 {
     let name = Name::new(bench.index().to_string().as_bytes()).unwrap();
-    history(bench, HistoryChange::Pin(PinChange::Name(name)));
+    history(bench, SnapshotChange::Pin(PinChange::Name(name)));
     pins::row(&bench.reader().view_tables())
         .unwrap()
         .newest_whole()
@@ -48,13 +48,13 @@ fn ask(
     bench: &Script,
     (asker, snapshot): (&Asker, u32),
     path: &str,
-    query: PastQuery,
-) -> Result<PastAnswer, FsError> {
+    query: SnapshotQuery,
+) -> Result<SnapshotAnswer, FsError> {
     let asker = Asker {
         path: names(path),
         ..asker.clone()
     };
-    let request = PastRequest {
+    let request = SnapshotRequest {
         asker,
         knows_groups: true,
         base: InodeId::ROOT,
@@ -68,9 +68,13 @@ fn ask(
 fn walk(bench: &Script, reader: (&Asker, u32)) -> BTreeMap<String, Vec<u32>> {
     let (mut found, mut pending) = (BTreeMap::new(), vec![String::new()]);
     while let Some(path) = pending.pop() {
-        if let Ok(PastAnswer::Page(entries, _)) = ask(bench, reader, &path, PastQuery::List(None)) {
+        if let Ok(SnapshotAnswer::Page(entries, _)) =
+            ask(bench, reader, &path, SnapshotQuery::List(None))
+        {
             pending.extend(entries.iter().map(|one| format!("{path}/{}", one.name)));
-        } else if let Ok(PastAnswer::View(view)) = ask(bench, reader, &path, PastQuery::Open) {
+        } else if let Ok(SnapshotAnswer::View(view)) =
+            ask(bench, reader, &path, SnapshotQuery::Open)
+        {
             let offsets = match view.content {
                 Content::Extents(layout) => {
                     layout.extents.iter().map(|one| one.block_offset).collect()
@@ -98,13 +102,13 @@ fn erode(bench: &mut Script, rng: &mut SmallRng) {
     match rng.random_range(0..3) {
         0 => history(
             bench,
-            HistoryChange::Expire(Retention::of(rng.random_range(0..3), 0, 0)),
+            SnapshotChange::Expire(Retention::of(rng.random_range(0..3), 0, 0)),
         ),
         1 => {
             let files = (0..bench.index())
                 .map(|inode| InodeId(inode.into()))
                 .collect();
-            history(bench, HistoryChange::Space(SpaceChange::Evict(files)));
+            history(bench, SnapshotChange::Space(SpaceChange::Evict(files)));
         }
         _ => {
             let named = pins::row(&bench.reader().view_tables())
@@ -124,7 +128,7 @@ fn erode(bench: &mut Script, rng: &mut SmallRng) {
     let keys = query::expired(&bench.reader().view_tables(), None, usize::MAX)
         .unwrap()
         .0;
-    history(bench, HistoryChange::Collect(keys));
+    history(bench, SnapshotChange::Collect(keys));
 }
 
 #[test]
@@ -138,7 +142,7 @@ fn a_named_snapshot_stays_a_plain_copy_through_exclusion_expiry_eviction_and_a_u
         let excluded = bench.inode("/a").unwrap();
         history(
             &mut bench,
-            HistoryChange::Space(SpaceChange::Exclude(excluded, true)),
+            SnapshotChange::Space(SpaceChange::Exclude(excluded, true)),
         );
         let mut copies = Vec::new();
         for _ in 0..250 {
@@ -163,7 +167,7 @@ fn a_named_snapshot_stays_a_plain_copy_through_exclusion_expiry_eviction_and_a_u
         let all = (0..bench.index())
             .map(|inode| InodeId(inode.into()))
             .collect();
-        history(&mut bench, HistoryChange::Space(SpaceChange::Evict(all)));
+        history(&mut bench, SnapshotChange::Space(SpaceChange::Evict(all)));
         let reader = bench.reader();
         let view = reader.view_tables();
         assert_eq!(
@@ -184,7 +188,7 @@ fn no_forget_or_eviction_changes_the_snapshot_of_a_running_backup() {
     let mut files = 0;
     for seed in 0..60 {
         let (bench, rng) = (&mut Script::after(""), &mut SmallRng::seed_from_u64(seed));
-        history(bench, HistoryChange::Trash(true));
+        history(bench, SnapshotChange::Trash(true));
         (0..200).for_each(|_| change(bench, rng));
         let plan = OffsitePlan {
             repository: String::new(),
@@ -195,7 +199,7 @@ fn no_forget_or_eviction_changes_the_snapshot_of_a_running_backup() {
             OffsiteChange::Plan(Some(plan)),
             OffsiteChange::Begin(1, String::new()),
         ] {
-            history(bench, HistoryChange::Pin(PinChange::Offsite(step)));
+            history(bench, SnapshotChange::Pin(PinChange::Offsite(step)));
         }
         let (snapshot, copy) = (
             bench.history().snapshots.last().unwrap().number,
@@ -239,9 +243,9 @@ fn a_rename_within_its_directory_hides_no_file_from_a_colleague() {
                 "mkdir /team; chmod /team 777; mkdir /private; chmod /private 700; put /team/f",
             );
             for step in [
-                HistoryChange::Index,
-                HistoryChange::Index,
-                HistoryChange::Trash(true),
+                SnapshotChange::Index,
+                SnapshotChange::Index,
+                SnapshotChange::Trash(true),
             ] {
                 history(bench, step);
             }
@@ -249,7 +253,7 @@ fn a_rename_within_its_directory_hides_no_file_from_a_colleague() {
             bench.run(
                 &format!("mv /team/f /team/g; mv /team/g X; put /team/f; {end}").replace('X', to),
             );
-            let opened = ask(bench, (&asker, snapshot), "/team/f", PastQuery::Open);
+            let opened = ask(bench, (&asker, snapshot), "/team/f", SnapshotQuery::Open);
             assert_eq!(opened.is_ok(), is_shown, "{to}: {end}");
         }
     }
@@ -332,7 +336,7 @@ fn a_user_reads_exactly_the_files_that_its_undo_would_copy() {
                 .keys()
                 .filter(|path| !read.contains(*path))
             {
-                let opened = ask(&bench, (&asker, one.number), path, PastQuery::Open);
+                let opened = ask(&bench, (&asker, one.number), path, SnapshotQuery::Open);
                 assert!(
                     matches!(opened, Err(FsError::Denied(_))),
                     "seed {seed}: {path}: {opened:?}"
@@ -355,9 +359,9 @@ fn each_offset_of_a_fragmented_file_is_found_among_present_and_old_extents() {
             &bench,
             (&Asker::privileged(), snapshot),
             "/f",
-            PastQuery::View(from),
+            SnapshotQuery::View(from),
         );
-        let Ok(PastAnswer::View(dfs_proto::view::View {
+        let Ok(SnapshotAnswer::View(dfs_proto::view::View {
             content: Content::Extents(layout),
             ..
         })) = asked

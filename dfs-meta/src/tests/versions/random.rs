@@ -1,7 +1,7 @@
 //! Forgets random paths in random histories, with interruptions, and compares the snapshots by path.
 
 use crate::{
-    command::{Act, HistoryChange},
+    command::{Act, SnapshotChange},
     tables::{key::all, rows::InodeRow},
     tests::versions::script::{Script, Snapshots},
 };
@@ -65,7 +65,7 @@ fn round(seed: u64) -> (usize, usize) {
     let mut trees = bench.snapshots();
     trees.extend(present.clone());
     let related = related(&trees, top);
-    bench.act(Act::History(HistoryChange::Expire(Retention::of(
+    bench.act(Act::Snapshots(SnapshotChange::Expire(Retention::of(
         rng.random_range(3..12),
         0,
         0,

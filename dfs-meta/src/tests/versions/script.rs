@@ -2,7 +2,7 @@
 
 use crate::{
     bench::{Bench, allocate, placement},
-    command::{Act, Grant, HistoryChange, Outcome},
+    command::{Act, Grant, Outcome, SnapshotChange},
     fsck::{Faults, audit},
     oracle::check,
     reader::Reader,
@@ -12,8 +12,8 @@ use crate::{
     },
     tables::{
         key::{Key, KeyBytes, all},
-        rows::{DirentRow, ExtentRow, HistoryRow, InodeRow},
-        snapshot::{Past, versions},
+        rows::{DirentRow, ExtentRow, InodeRow, SnapshotsRow},
+        snapshot::{SnapshotView, versions},
         txn::Rows,
     },
 };
@@ -116,7 +116,7 @@ impl Script {
         let words: Vec<_> = command.split_whitespace().collect();
         let change = match words[..] {
             ["snap"] => {
-                let outcome = self.act(Act::History(HistoryChange::Snapshot));
+                let outcome = self.act(Act::Snapshots(SnapshotChange::Snapshot));
                 return (outcome == Outcome::Done).then_some(());
             }
             ["mkdir", path] => return self.make(path, Make::Directory),
@@ -256,7 +256,7 @@ impl Script {
             Step::Delete(keys) => {
                 assert!(keys.len() < 2048, "{} keys in one command", keys.len());
                 assert_eq!(
-                    self.act(Act::History(HistoryChange::Forget(keys))),
+                    self.act(Act::Snapshots(SnapshotChange::Forget(keys))),
                     Outcome::Done
                 );
             }
@@ -310,7 +310,7 @@ impl Script {
         let read = &reader.view_tables();
         for snapshot in numbers {
             let (past, mut queue) = (
-                Past { read, snapshot },
+                SnapshotView { read, snapshot },
                 vec![(String::new(), InodeId::ROOT)],
             );
             while let Some((path, inode)) = queue.pop() {
@@ -335,7 +335,7 @@ impl Script {
         found
     }
 
-    pub(crate) fn history(&self) -> HistoryRow {
+    pub(crate) fn history(&self) -> SnapshotsRow {
         self.reader()
             .view_tables()
             .row(())

@@ -5,7 +5,7 @@ use super::{
     random::change,
     script::{Script, names},
 };
-use crate::{command::HistoryChange, snapshots::plan::aim, tables::rows::Aim};
+use crate::{command::SnapshotChange, snapshots::plan::aim, tables::rows::Aim};
 use dfs_proto::{
     change::{Remover, RemoverKind},
     id::InodeId,
@@ -34,7 +34,7 @@ fn build(bench: &mut Script, steps: usize) {
         bench.run("rm /object");
     }
     bench.remover = None;
-    history(bench, HistoryChange::Expire(Retention::default()));
+    history(bench, SnapshotChange::Expire(Retention::default()));
 }
 
 /// The snapshot from which `/a` would return.
@@ -61,7 +61,7 @@ fn source(bench: &Script) -> Option<u32> {
 fn a_removed_tree_has_a_snapshot_of_its_last_instant_beside_a_build() {
     for seed in 0..4 {
         let (bench, rng) = (&mut Script::after(""), &mut SmallRng::seed_from_u64(seed));
-        history(bench, HistoryChange::Trash(true));
+        history(bench, SnapshotChange::Trash(true));
         let tree = |bench: &Script, snapshot| {
             let all = bench
                 .trees([snapshot])
@@ -107,16 +107,16 @@ fn a_removed_tree_has_a_snapshot_of_its_last_instant_beside_a_build() {
 #[test]
 fn a_claim_ends_with_the_minutes_or_with_the_trash() {
     let ends = [
-        HistoryChange::Expire(Retention::of(2, 9, 9)),
-        HistoryChange::Expire(Retention::NONE),
-        HistoryChange::Trash(false),
+        SnapshotChange::Expire(Retention::of(2, 9, 9)),
+        SnapshotChange::Expire(Retention::NONE),
+        SnapshotChange::Trash(false),
     ];
     for end in ends {
         let bench = &mut Script::after("put /a");
-        history(bench, HistoryChange::Trash(true));
+        history(bench, SnapshotChange::Trash(true));
         bench.remover = rm(bench, 1);
         bench.run("rm /a; snap; put /b; snap; put /c");
-        history(bench, HistoryChange::Base);
+        history(bench, SnapshotChange::Base);
         build(bench, 0);
         assert_eq!(source(bench), Some(0));
         history(bench, end);

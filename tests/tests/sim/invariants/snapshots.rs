@@ -9,8 +9,8 @@ use dfs_meta::{
     tables::{
         damage::Damage,
         key::all,
-        rows::{Body, DirentRow, ExtentRow, HistoryRow, InlineRow, InodeRow},
-        snapshot::Past,
+        rows::{Body, DirentRow, ExtentRow, InlineRow, InodeRow, SnapshotsRow},
+        snapshot::SnapshotView,
         txn::{Read, Rows},
     },
 };
@@ -32,10 +32,10 @@ pub(crate) async fn check(world: &World, minions: usize) -> Result<(), String> {
     let mut ranges = Ranges::new();
     let walk_all = |ranges: &mut Ranges| {
         let read = &leader.reader.view_tables();
-        let snapshots = read.row::<HistoryRow>(())?.unwrap_or_default().snapshots;
+        let snapshots = read.row::<SnapshotsRow>(())?.unwrap_or_default().snapshots;
         for one in &snapshots {
             walk(
-                &Past {
+                &SnapshotView {
                     read,
                     snapshot: one.number,
                 },
@@ -72,7 +72,7 @@ pub(crate) async fn check(world: &World, minions: usize) -> Result<(), String> {
     Ok(())
 }
 
-fn walk(past: &Past<'_, impl Read>, ranges: &mut Ranges) -> Result<(), Damage> {
+fn walk(past: &SnapshotView<'_, impl Read>, ranges: &mut Ranges) -> Result<(), Damage> {
     let wrong = |inode: InodeId, what: &str| {
         Damage::Contradiction(format!(
             "inode {inode} in snapshot {} {what}",

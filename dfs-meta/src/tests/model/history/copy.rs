@@ -5,7 +5,7 @@ use crate::{
     tables::{
         key::{Key, all},
         rows::{DirentRow, ExtentRow, InlineRow, InodeRow, XattrRow},
-        snapshot::Past,
+        snapshot::SnapshotView,
         txn::Read,
     },
 };
@@ -93,7 +93,7 @@ pub(super) fn of_present(reader: &Reader, origins: &Origins) -> Copy {
 }
 
 /// Copies a snapshot. Reads extents in very short pages.
-pub(super) fn of_past(past: &Past<'_, impl Read>, origins: &Origins) -> Copy {
+pub(super) fn of_past(past: &SnapshotView<'_, impl Read>, origins: &Origins) -> Copy {
     let (mut copy, mut queue) = (Copy::new(), vec![(Vec::new(), InodeId::ROOT)]);
     while let Some((path, inode)) = queue.pop() {
         let Some(row) = past.row::<InodeRow>(inode).expect("reads") else {

@@ -11,12 +11,12 @@ mod undo;
 
 use crate::{
     apply::Storage,
-    command::{Act, Command, CompactionStep, HistoryChange, MarkChange, Outcome, ReplicaNews},
+    command::{Act, Command, CompactionStep, MarkChange, Outcome, ReplicaNews, SnapshotChange},
     fsck::{Faults, audit},
     oracle::check,
     reader::moves,
     snapshots::{expiry::Sweep, index},
-    tables::{key::all, rows::HistoryRow, snapshot::Past, txn::Rows},
+    tables::{key::all, rows::SnapshotsRow, snapshot::SnapshotView, txn::Rows},
     tests::{
         differences,
         model::{Pair, driver::Driver, steps},
@@ -58,7 +58,7 @@ impl Historian {
             evicted: BTreeSet::new(),
             sweep: Sweep::default(),
         };
-        historian.change(HistoryChange::Retain(retention));
+        historian.change(SnapshotChange::Retain(retention));
         historian
     }
 
@@ -67,8 +67,8 @@ impl Historian {
         self.pair.apply(vec![Command { now, act }]).remove(0)
     }
 
-    fn change(&mut self, change: HistoryChange) {
-        assert_eq!(self.act(Act::History(change)), Outcome::Done);
+    fn change(&mut self, change: SnapshotChange) {
+        assert_eq!(self.act(Act::Snapshots(change)), Outcome::Done);
     }
 
     fn id(&mut self) -> u64 {
@@ -76,7 +76,7 @@ impl Historian {
         self.id
     }
 
-    fn history(&self) -> HistoryRow {
+    fn history(&self) -> SnapshotsRow {
         let row = self.pair.reader().view_tables().row(());
         row.expect("reads").unwrap_or_default()
     }
@@ -101,10 +101,10 @@ impl Historian {
     /// Takes a snapshot, and returns the newest one. If the machine took none, the last one must
     /// still equal the present.
     fn snapshot(&mut self) -> Option<u32> {
-        self.take(HistoryChange::Snapshot)
+        self.take(SnapshotChange::Snapshot)
     }
 
-    fn take(&mut self, change: HistoryChange) -> Option<u32> {
+    fn take(&mut self, change: SnapshotChange) -> Option<u32> {
         self.change(change);
         self.drop_expired_copies();
         let history = self.history();
@@ -119,7 +119,7 @@ impl Historian {
     }
 
     fn expire(&mut self, retention: Retention) {
-        self.change(HistoryChange::Expire(retention));
+        self.change(SnapshotChange::Expire(retention));
         self.drop_expired_copies();
     }
 
@@ -132,7 +132,7 @@ impl Historian {
     fn collect(&mut self, limit: usize) {
         let reader = self.pair.reader();
         let keys = self.sweep.step(&reader.view_tables(), limit);
-        self.change(HistoryChange::Collect(keys.expect("reads")));
+        self.change(SnapshotChange::Collect(keys.expect("reads")));
     }
 
     fn check_diff(&self, asker: &Asker) {
@@ -194,7 +194,7 @@ impl Historian {
         let read = &reader.view_tables();
         for (snapshot, expected) in &self.copies {
             let found = copy::of_past(
-                &Past {
+                &SnapshotView {
                     read,
                     snapshot: *snapshot,
                 },
@@ -227,14 +227,14 @@ impl Historian {
                 self.snapshot();
                 self.expire(self.history().retention);
             }
-            40..42 => self.change(HistoryChange::Retain(retention)),
+            40..42 => self.change(SnapshotChange::Retain(retention)),
             42..44 => self.expire(retention),
             44..60 => self.collect(driver.up_to(2000) as usize),
             60..85 => self.compact(driver),
             85..92 if evicts => self.exclude(driver),
             120..150 if evicts => self.evict(driver),
             85..92 => self.copy_remove_and_undo(driver),
-            95..110 => drop(self.take(HistoryChange::Base)),
+            95..110 => drop(self.take(SnapshotChange::Base)),
             110..120 => self.expire(self.history().retention),
             92..95 => self.pair.reopen(driver.one_in(2)),
             _ => {}
@@ -262,7 +262,7 @@ fn run(seed: u64, steps: u32, evicts: bool) {
         historian.interfere(&mut driver, evicts);
         // The tables begin without the index, as those of an earlier release do.
         if step > steps / 5 && step % 4 == 0 {
-            historian.change(HistoryChange::Index);
+            historian.change(SnapshotChange::Index);
         }
         if step % 10 == 0 {
             historian.check_diff(&Asker::privileged());

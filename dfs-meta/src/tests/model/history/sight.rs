@@ -8,7 +8,7 @@ use super::{
     undo::name,
 };
 use crate::{
-    command::{Act, Grant, HistoryChange},
+    command::{Act, Grant, SnapshotChange},
     snapshots::{plan::Plan, query},
     tables::rows::Job,
     tests::model::{driver::Driver, steps},
@@ -394,7 +394,7 @@ fn run(seed: u64, steps: u32) {
         0,
         1,
     );
-    historian.change(HistoryChange::Index);
+    historian.change(SnapshotChange::Index);
     historian.snapshot();
     let (mut planned, mut withheld, mut present) = (0, 0, historian.present());
     for step in 2..u64::from(steps) + 2 {

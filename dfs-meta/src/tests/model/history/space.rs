@@ -2,7 +2,7 @@
 
 use super::Historian;
 use crate::{
-    command::{Act, HistoryChange},
+    command::{Act, SnapshotChange},
     snapshots::space::{SpaceChange, Survey, has_versions},
     tables::{
         key::{Key, all},
@@ -42,7 +42,7 @@ impl Historian {
             return;
         };
         while has_versions(&self.pair.reader().view_tables(), file).expect("reads") {
-            self.change(HistoryChange::Space(SpaceChange::Evict(vec![file])));
+            self.change(SnapshotChange::Space(SpaceChange::Evict(vec![file])));
         }
         let left = self.survey(usize::MAX).all.largest();
         assert!(
@@ -56,7 +56,7 @@ impl Historian {
     pub(super) fn exclude(&mut self, driver: &mut Driver) {
         let directory = pick(driver, &self.inodes(InodeRow::is_directory)).expect("the root");
         let change = SpaceChange::Exclude(directory, driver.one_in(2));
-        self.act(Act::History(HistoryChange::Space(change)));
+        self.act(Act::Snapshots(SnapshotChange::Space(change)));
         self.act(Act::Count { entries_max: 1000 });
     }
 

@@ -118,9 +118,9 @@ impl Historian {
         let reader = self.pair.reader();
         let (token, is_alone) = (job.request.token, driver.one_in(3));
         let log = |historian: &mut Historian, step: JobStep| match is_alone {
-            true => step
-                .alone()
-                .map_or(Outcome::Done, |change| historian.act(Act::History(change))),
+            true => step.alone().map_or(Outcome::Done, |change| {
+                historian.act(Act::Snapshots(change))
+            }),
             false => historian.act(Act::Job(token, step)),
         };
         let (scope, cloning, is_present) = (job.request.scope, None, false);

@@ -17,8 +17,8 @@ use dfs_proto::{
     payload::Payload,
     service::{
         AdminRequest, Append, Application, Asker, ControlRequest, Invite, JoinRequest, Look,
-        MasterRequest, MinionRequest, OffsiteChange, PastQuery, PastRequest, RenewalStep,
-        Retention, Rights, Subject, TablesCheckRequest, TrustRequest, UndoRequest, UndoScope,
+        MasterRequest, MinionRequest, OffsiteChange, RenewalStep, Retention, Rights, SnapshotQuery,
+        SnapshotRequest, Subject, TablesCheckRequest, TrustRequest, UndoRequest, UndoScope,
     },
     session::{
         LockKind, LockWish, SpaceRequest, Watch,
@@ -94,7 +94,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] Confirm { session }
         [Client] Volume { session, call: dfs_proto::volume::VolumeCall::List(inode) }
         [Client] DescribeMount { session, health: Default::default() }
-        [Client] Past { session, request: PastRequest { asker: Asker::privileged(), knows_groups: true, base: InodeId::ROOT, snapshot: 0, query: PastQuery::Snapshots } }
+        [Client] Past { session, request: SnapshotRequest { asker: Asker::privileged(), knows_groups: true, base: InodeId::ROOT, snapshot: 0, query: SnapshotQuery::Snapshots } }
         [Client] Pin { session, snapshots: vec![] }
         [Client] Watch { session, request: Watch { number: 0, since: dfs_proto::time::Timestamp::EPOCH, added: vec![], added_since: None, removed: vec![], root: InodeId::ROOT } }
         [Client] Survey { session, request: Survey { directories: vec![], descends: false, root: inode, squash: false } }
