@@ -1,8 +1,11 @@
 //! The read path: plans a file range, then takes its data from memory or from minions.
 
-use super::state::{Content, File, Mapping, State};
+use super::state::{
+    Content, File, Mapping, State,
+    content::{Unplanned, plan_of},
+};
 use crate::{
-    cache::{Extents, Part},
+    cache::Extents,
     error::Error,
     link::{Reply, Wait, ask},
     read::{
@@ -28,20 +31,8 @@ const AWAITED_MAX: Duration = Duration::from_secs(20);
 /// A fetch without a lease that takes longer is checked against a new view. This time grows too.
 const UNLEASED_MIN: Duration = Duration::from_millis(100);
 
-/// The most overwritten bytes that a fetch includes to join two extents. The master punches only
-/// ranges of 32 KiB or more, so such a gap is always readable.
-const GAP_BYTES_MAX: u32 = 4096;
-
 /// The most spans of a read that uses borrowed replicas. Each may poll the disk in turn.
 const BORROWED_SPANS_MAX: usize = 4;
-
-/// Why a plan cannot be made now.
-pub(super) enum Unplanned {
-    /// Another client changed the file: merge the buffered pages, and refresh it.
-    Moved,
-    /// The layout from this offset on is not cached.
-    Unknown(u64),
-}
 
 /// Whether the caller caches the data that it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -456,70 +447,6 @@ impl State {
         self.buffer.paint(&mut plan, range);
         Ok(plan)
     }
-}
-
-/// Plans a read of committed content, within the file's size. Only a disk cache needs the tags,
-/// which prevent shared fetches.
-pub(super) fn plan_of(
-    content: &Content,
-    range: FileRange,
-    is_tagged: bool,
-) -> Result<Plan, Unplanned> {
-    let mut plan = Plan::default();
-    match content {
-        Content::Inline(bytes) => {
-            let there = FileRange::of(0, bytes.len() as u64).overlap(range);
-            if !there.is_empty() {
-                let from = usize::try_from(there.start).expect("inside inline bytes");
-                let to = usize::try_from(there.end).expect("inside inline bytes");
-                plan.push(there, Source::Bytes(bytes.slice(from..to)));
-            }
-            let start = range.start.max(bytes.len() as u64);
-            let end = range.end;
-            plan.push(FileRange { start, end }, Source::Zeros);
-        }
-        Content::Extents(extents) => {
-            for part in extents.parts(range) {
-                match part {
-                    Part::Hole(range) => plan.push(range, Source::Zeros),
-                    Part::Stored(extent) => push_stored(&mut plan, extents, extent, is_tagged)?,
-                    // Located even where dirty bytes cover it: they are painted over the plan afterwards.
-                    Part::Unknown(range) => return Err(Unplanned::Unknown(range.start)),
-                }
-            }
-        }
-    }
-    plan.join(UNIT_BYTES, GAP_BYTES_MAX);
-    Ok(plan)
-}
-
-/// Adds a stored part, cut at the units in which blocks are fetched.
-fn push_stored(
-    plan: &mut Plan,
-    extents: &Extents,
-    part: Extent,
-    is_tagged: bool,
-) -> Result<(), Unplanned> {
-    let unknown = || Unplanned::Unknown(part.file_offset);
-    let (whole, place) = extents.at(part.file_offset).ok_or_else(unknown)?;
-    let around = (whole.block_offset, whole.block_end());
-    let tag = is_tagged.then(|| extents.tag(&whole)).flatten();
-    let (mut at, mut offset) = (part.file_offset, part.block_offset);
-    while offset < part.block_end() {
-        let next = (offset / UNIT_BYTES + 1) * UNIT_BYTES;
-        let len = next.min(part.block_end()) - offset;
-        let source = Source::Stored {
-            place: place.clone(),
-            offset,
-            around,
-            along: (offset, offset + len),
-            tag,
-        };
-        plan.push(FileRange::of(at, u64::from(len)), source);
-        at += u64::from(len);
-        offset += len;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -6,8 +6,11 @@
 //! wherever the program has changed nothing, and commits again. Without the origin, the stores fail.
 
 use super::{
-    load::{fetch_all, plan_of},
-    state::{ALL, Buffered, Content, File, Origin, Stage, State, unwritten},
+    load::fetch_all,
+    state::{
+        ALL, Content, File, Origin, Stage, State,
+        merges::{Difference, Doubt, Fetched, merged, spans},
+    },
 };
 use crate::{
     error::Error,
@@ -16,7 +19,7 @@ use crate::{
 };
 use bytes::Bytes;
 use dfs_host::task;
-use dfs_proto::{error::FsError, extent::FileRange, id::BlockId, timing::ORIGIN_CONFIRMED_FOR};
+use dfs_proto::{error::FsError, extent::FileRange, id::BlockId};
 use futures::{
     StreamExt,
     future::{OptionFuture, join, join_all},
@@ -48,24 +51,6 @@ pub(super) struct Conflicts {
     failures: u32,
     claim: Option<JoinHandle<()>>,
 }
-
-/// The reason why replicated pages cannot be proposed yet.
-pub(super) enum Doubt {
-    /// The extents under this range are not cached, or may be gone.
-    Layout(FileRange),
-    /// The file has changed under the pages of this batch.
-    Outdated(u64),
-}
-
-/// A range under a page whose extents have changed.
-struct Difference {
-    /// `None` if the origin's extents were not cached.
-    old: Option<Span>,
-    new: Span,
-}
-
-/// The offset of a [`Difference`], its old bytes unless they are gone, and its new ones.
-type Fetched = (u64, Option<Bytes>, Bytes);
 
 impl File {
     /// Records whether an open leaves the pages of earlier handles in the kernel.
@@ -307,152 +292,3 @@ impl File {
         resends
     }
 }
-
-impl State {
-    /// Returns the range from the first to the last page of the first batch.
-    fn first_pages(&self) -> FileRange {
-        let first = self.buffer.batches().front().into_iter();
-        let ranges = first.flat_map(|batch| batch.pages.iter().map(|(range, _)| range));
-        let all = ranges.reduce(|all, FileRange { end, .. }| FileRange { end, ..all });
-        all.unwrap_or_default()
-    }
-
-    fn doubts_layout(&self, range: FileRange, now: Duration) -> bool {
-        let is_covered = self.committed.content.covers(range);
-        match self.has_write_lease() || self.buffered == Buffered::Claimed {
-            // No other client has pages. The content may still be inline, which a commit must know.
-            true => !is_covered && self.committed.stale,
-            false => !is_covered || now > self.origins.confirmed_at + ORIGIN_CONFIRMED_FOR,
-        }
-    }
-
-    /// Returns the first doubt about the batches that could be proposed. Later outdated batches wait
-    /// for the commit of the earlier ones, so that each merge ends in progress.
-    pub(super) fn doubt(&self, now: Duration) -> Option<Doubt> {
-        let batches = self.buffer.batches().iter();
-        let ready = batches.take_while(|batch| !matches!(batch.stage, Stage::Sending));
-        let front = ready.clone().next()?;
-        if front.is_outdated() {
-            return Some(Doubt::Outdated(front.number));
-        }
-        let mut pages = ready.flat_map(|batch| batch.pages.iter());
-        let (range, _) =
-            pages.find(|(range, origin)| origin.is_none() && self.doubts_layout(*range, now))?;
-        Some(Doubt::Layout(range))
-    }
-
-    /// Returns the changes under the outdated pages of the first batch, or a range whose extents are not cached.
-    fn differences(&self) -> Result<Vec<Difference>, FileRange> {
-        let pages = self
-            .buffer
-            .batches()
-            .front()
-            .into_iter()
-            .flat_map(|batch| batch.pages.iter());
-        let (content, size) = (&self.committed.content, self.committed.attr.size);
-        let mut differences = Vec::new();
-        for (range, origin) in pages {
-            let Some(Origin {
-                former,
-                writes: count,
-            }) = origin
-            else {
-                continue;
-            };
-            let rest = || FileRange {
-                start: range.start,
-                ..self.first_pages()
-            };
-            for new in spans((content, size), &[], range).ok_or_else(rest)? {
-                let then = (&former.content, former.size);
-                let Some(old) = spans(then, &former.writes[..*count], new.range) else {
-                    differences.push(Difference { old: None, new });
-                    continue;
-                };
-                differences.extend(old.into_iter().filter_map(|old| {
-                    let new = new
-                        .part(old.range)
-                        .filter(|new| !is_same(&old.source, &new.source))?;
-                    Some(Difference {
-                        old: Some(old),
-                        new,
-                    })
-                }));
-            }
-        }
-        Ok(differences)
-    }
-}
-
-/// Plans `range` of a file with uncommitted `writes`, if the extents between those are cached. Zeros follow the end.
-fn spans(
-    (content, size): (&Content, u64),
-    writes: &[(u64, Bytes)],
-    range: FileRange,
-) -> Option<Vec<Span>> {
-    let (mut plan, mut start) = (Plan::default(), range.start);
-    for gap in unwritten(range, writes) {
-        plan.push(FileRange::of(start, gap.start - start), Source::Zeros);
-        let inside = plan_of(content, gap.overlap(FileRange::of(0, size)), false);
-        plan.spans
-            .extend(inside.ok().filter(|_| content.covers(gap))?.spans);
-        plan.push(gap.overlap(FileRange::of(size, u64::MAX)), Source::Zeros);
-        start = gap.end;
-    }
-    plan.push(FileRange { start, ..range }, Source::Zeros);
-    for (at, bytes) in writes {
-        if !FileRange::of(*at, bytes.len() as u64)
-            .overlap(range)
-            .is_empty()
-        {
-            plan.paint(*at, bytes);
-        }
-    }
-    Some(plan.spans)
-}
-
-/// Whether two sources of one range certainly have the same bytes.
-fn is_same(one: &Source, other: &Source) -> bool {
-    match (one, other) {
-        (Source::Zeros, Source::Zeros) => true,
-        (Source::Bytes(one), Source::Bytes(other)) => one == other,
-        (
-            Source::Stored { place, offset, .. },
-            Source::Stored {
-                place: other,
-                offset: at,
-                ..
-            },
-        ) => (place.block, offset) == (other.block, at),
-        _ => false,
-    }
-}
-
-/// Returns `segments` with the new bytes wherever they have the old ones. Where those are gone, the new
-/// ones replace all bytes. The second value says that this may have dropped stores.
-fn merged(segments: &[(u64, Bytes)], fetched: &[Fetched]) -> (Vec<(u64, Bytes)>, bool) {
-    let (mut segments, mut is_lost) = (segments.to_vec(), false);
-    for (start, bytes) in &mut segments {
-        let from = fetched.partition_point(|(at, ..)| at < start);
-        let to = fetched.partition_point(|(at, ..)| *at < *start + bytes.len() as u64);
-        if from == to {
-            continue;
-        }
-        let mut copy = bytes.to_vec();
-        for (at, old, new) in &fetched[from..to] {
-            let skipped = usize::try_from(at - *start).expect("inside a segment");
-            for (index, (byte, new)) in copy[skipped..].iter_mut().zip(new).enumerate() {
-                if old.as_ref().is_none_or(|old| old[index] == *byte) {
-                    is_lost |= old.is_none() && byte != new;
-                    *byte = *new;
-                }
-            }
-        }
-        *bytes = copy.into();
-    }
-    (segments, is_lost)
-}
-
-#[cfg(test)]
-#[path = "merge_tests.rs"]
-mod tests;

@@ -4,9 +4,8 @@
 //! in the window, so that recalls and later changes follow it like any deferred change (R2).
 
 use super::{
-    commit::Proposal,
     predict,
-    state::{Buffered, Content, File, Stage, State},
+    state::{Buffered, Content, File, Stage, State, commits::Proposal},
 };
 use crate::{
     cache::Part,

@@ -1,9 +1,8 @@
 //! SEEK_DATA and SEEK_HOLE, for tools that copy sparse files.
 
 use super::{
-    load::Unplanned,
     send::ignore_quota_error,
-    state::{Content, File, State},
+    state::{Content, File, State, content::Unplanned},
 };
 use crate::{cache::Part, error::Error};
 use std::sync::Arc;

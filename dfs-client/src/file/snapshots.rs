@@ -2,9 +2,12 @@
 
 use super::{
     core::Core,
-    load::{Unplanned, fetch_all, fetch_exactly, plan_of, unit_of},
+    load::{fetch_all, fetch_exactly, unit_of},
     seek::Seek,
-    state::Content,
+    state::{
+        Content,
+        content::{Unplanned, plan_of},
+    },
 };
 use crate::{
     cache::Part,

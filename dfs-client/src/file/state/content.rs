@@ -1,10 +1,13 @@
 //! The cached committed content of a file: inline data or extents. Pure.
 
-use crate::cache::Extents;
+use crate::{
+    cache::{Extents, Part},
+    read::{Plan, Source, UNIT_BYTES},
+};
 use bytes::Bytes;
 use dfs_proto::{
     attr::Attr,
-    extent::{FileRange, INLINE_BYTES_MAX},
+    extent::{Extent, FileRange, INLINE_BYTES_MAX},
     view,
 };
 
@@ -164,6 +167,82 @@ fn inside(bytes: &Bytes, range: FileRange) -> &[u8] {
     let start = usize::try_from(range.start).unwrap_or(usize::MAX);
     let end = usize::try_from(range.end).unwrap_or(usize::MAX);
     bytes.get(start..end).unwrap_or_default()
+}
+
+/// The most overwritten bytes that a fetch includes to join two extents. The master punches only
+/// ranges of 32 KiB or more, so such a gap is always readable.
+const GAP_BYTES_MAX: u32 = 4096;
+
+/// Why a plan cannot be made now.
+pub(in crate::file) enum Unplanned {
+    /// Another client changed the file: merge the buffered pages, and refresh it.
+    Moved,
+    /// The layout from this offset on is not cached.
+    Unknown(u64),
+}
+
+/// Plans a read of committed content, within the file's size. Only a disk cache needs the tags,
+/// which prevent shared fetches.
+pub(in crate::file) fn plan_of(
+    content: &Content,
+    range: FileRange,
+    is_tagged: bool,
+) -> Result<Plan, Unplanned> {
+    let mut plan = Plan::default();
+    match content {
+        Content::Inline(bytes) => {
+            let there = FileRange::of(0, bytes.len() as u64).overlap(range);
+            if !there.is_empty() {
+                let from = usize::try_from(there.start).expect("inside inline bytes");
+                let to = usize::try_from(there.end).expect("inside inline bytes");
+                plan.push(there, Source::Bytes(bytes.slice(from..to)));
+            }
+            let start = range.start.max(bytes.len() as u64);
+            let end = range.end;
+            plan.push(FileRange { start, end }, Source::Zeros);
+        }
+        Content::Extents(extents) => {
+            for part in extents.parts(range) {
+                match part {
+                    Part::Hole(range) => plan.push(range, Source::Zeros),
+                    Part::Stored(extent) => push_stored(&mut plan, extents, extent, is_tagged)?,
+                    // Located even where dirty bytes cover it: they are painted over the plan afterwards.
+                    Part::Unknown(range) => return Err(Unplanned::Unknown(range.start)),
+                }
+            }
+        }
+    }
+    plan.join(UNIT_BYTES, GAP_BYTES_MAX);
+    Ok(plan)
+}
+
+/// Adds a stored part, cut at the units in which blocks are fetched.
+fn push_stored(
+    plan: &mut Plan,
+    extents: &Extents,
+    part: Extent,
+    is_tagged: bool,
+) -> Result<(), Unplanned> {
+    let unknown = || Unplanned::Unknown(part.file_offset);
+    let (whole, place) = extents.at(part.file_offset).ok_or_else(unknown)?;
+    let around = (whole.block_offset, whole.block_end());
+    let tag = is_tagged.then(|| extents.tag(&whole)).flatten();
+    let (mut at, mut offset) = (part.file_offset, part.block_offset);
+    while offset < part.block_end() {
+        let next = (offset / UNIT_BYTES + 1) * UNIT_BYTES;
+        let len = next.min(part.block_end()) - offset;
+        let source = Source::Stored {
+            place: place.clone(),
+            offset,
+            around,
+            along: (offset, offset + len),
+            tag,
+        };
+        plan.push(FileRange::of(at, u64::from(len)), source);
+        at += u64::from(len);
+        offset += len;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

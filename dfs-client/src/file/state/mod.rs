@@ -5,15 +5,16 @@
 //! recalls, and `origins` its content for merges. `file` holds all parts under one mutex.
 
 mod buffer;
+pub(crate) mod commits;
 mod committed;
 mod content;
 mod durability;
 mod file;
 mod invalidation;
 mod mapping;
+mod merges;
 mod open_row;
 mod origins;
-mod outdating;
 mod pages;
 mod redo;
 mod write_lease;
