@@ -10,12 +10,12 @@ import os
 import random
 import re
 import statistics
-import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 from suite.harness import ENVIRONMENT, execute
+from suite.temporary import temporary_cluster
 
 MEBIBYTES = 1024
 PASSES = 3
@@ -113,16 +113,9 @@ def main() -> None:
         path = arguments.directory / "file"
         compare([path if path.exists() else write(path)], "as it is", lambda: None)
         return
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as top:
-        os.chdir(top)
-        ENVIRONMENT.update(DFS_ROOT=top, XDG_STATE_HOME=top, DFS_MASTER_REPAIR_AFTER="1h")
-        execute("dfs", "up", "mnt", "--data", "data", "--masters", "3", "--minions", "6")
-        try:
-            masters = sorted(Path("data").glob("master*/address"))
-            ENVIRONMENT["DFS_MASTER"] = ",".join(file.read_text().split()[0] for file in masters)
-            measure(arguments.fsbench)
-        finally:
-            execute("dfs", "down", "mnt", "--data", "data")
+    ENVIRONMENT["DFS_MASTER_REPAIR_AFTER"] = "1h"
+    with temporary_cluster("--minions", "6"):
+        measure(arguments.fsbench)
 
 
 if __name__ == "__main__":

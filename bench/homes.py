@@ -15,10 +15,8 @@ import os
 import random
 import re
 import select
-import shutil
 import statistics
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from functools import partial
@@ -28,6 +26,7 @@ from typing import Any
 
 from suite.harness import ENVIRONMENT, MIB, execute, fork, in_parallel, require
 from suite.large_cluster import until
+from suite.temporary import temporary_cluster
 
 CULPRIT, NEIGHBOURS, MOUNTS = 20_000, range(20_001, 20_200), 10
 QUOTA = "--bytes", "16MiB", "--inodes", "20000"
@@ -252,22 +251,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", nargs="+", choices=parts, default=parts, help="the parts to run")
     chosen = parser.parse_args().only
-    program = shutil.which("dfs", path=os.environ.get("DFS_BIN")) or sys.exit("bench: dfs is not in DFS_BIN or PATH")
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as top:
-        # The users must reach the mounts and the program.
-        os.umask(0o022)
-        os.chmod(top, 0o755)
-        shutil.copy(program, top)
-        os.chdir(top)
-        ENVIRONMENT.update(DFS_ROOT=top, XDG_STATE_HOME=top, PATH=f"{top}:{os.defpath}")
-        execute("dfs", "up", "mnt", "--data", "data", "--masters", "3", "--metrics", "127.0.0.1:0")
-        try:
-            masters = sorted(Path("data").glob("master*/address"))
-            ENVIRONMENT["DFS_MASTER"] = ",".join(file.read_text().split()[0] for file in masters)
-            prepare()
-            passed = [*(run() for name, run in parts.items() if name in chosen), restore()]
-        finally:
-            execute("dfs", "down", "mnt", "--data", "data")
+    with temporary_cluster("--metrics", "127.0.0.1:0"):
+        # The users cannot read the folders on root's PATH.
+        ENVIRONMENT["PATH"] = f"{Path.cwd()}:{os.defpath}"
+        prepare()
+        passed = [*(run() for name, run in parts.items() if name in chosen), restore()]
     sys.exit(0 if all(passed) else "bench: an error, lost history or a missed target")
 
 

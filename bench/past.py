@@ -10,12 +10,12 @@ import json
 import os
 import re
 import statistics
-import tempfile
 import threading
 import time
 from pathlib import Path
 
 from suite.harness import ENVIRONMENT, execute, require
+from suite.temporary import temporary_cluster
 
 FILE_BYTES = 8192
 CHANGES = 100
@@ -88,21 +88,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--files", type=int, default=100_000, help="a multiple of 10,000")
     files = parser.parse_args().files
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as top:
-        os.chdir(top)
-        ENVIRONMENT.update(DFS_ROOT=top, XDG_STATE_HOME=top)
+    with temporary_cluster():
         peaks: dict[str, int] = {}
         threading.Thread(target=watch_memory, args=(peaks,), daemon=True).start()
-        execute("dfs", "up", "mnt", "--data", "data", "--masters", "3")
-        try:
-            masters = sorted(Path("data").glob("master*/address"))
-            ENVIRONMENT["DFS_MASTER"] = ",".join(file.read_text().split()[0] for file in masters)
-            fill(files)
-            compare_reads()
-            measure_commands(files)
-            print("peak memory:", ", ".join(f"{name} {peak // 1024} MiB" for name, peak in sorted(peaks.items())))
-        finally:
-            execute("dfs", "down", "mnt", "--data", "data")
+        fill(files)
+        compare_reads()
+        measure_commands(files)
+        print("peak memory:", ", ".join(f"{name} {peak // 1024} MiB" for name, peak in sorted(peaks.items())))
 
 
 if __name__ == "__main__":
