@@ -155,7 +155,7 @@ async fn start_on(
         keyring.require_identity();
     }
     for (drive, lock) in store.drives().iter().zip(locks) {
-        drive.hold(lock);
+        drive.health.hold(lock);
     }
     let listeners = bind(&settings, socket).await?;
     let bound: Vec<Address> = listeners.iter().map(Listener::address).collect();
@@ -202,7 +202,7 @@ async fn start_on(
         stop.cancel();
         while serving.join_next().await.is_some() {}
         for drive in parts.store.drives() {
-            drive.hold(None);
+            drive.health.hold(None);
         }
         ended
     });
@@ -344,7 +344,7 @@ impl Parts {
                         .store
                         .drives()
                         .iter()
-                        .all(|drive| !drive.is_marked() && is_accepted(&*drive.disk)),
+                        .all(|drive| !drive.health.is_marked() && is_accepted(&*drive.disk)),
                 build: build(),
             },
             reporter: Reporter::new(self.gate.now()),

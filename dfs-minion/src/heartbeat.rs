@@ -410,14 +410,18 @@ impl HeartbeatLoop {
             };
             // New markers first name only their own disk. After a crash, no marker then names an
             // unmarked disk.
-            for drive in store.drives().iter().filter(|drive| !drive.is_marked()) {
+            for drive in store
+                .drives()
+                .iter()
+                .filter(|drive| !drive.health.is_marked())
+            {
                 mark(drive, BTreeSet::from([drive.id]))?;
             }
             let disks: BTreeSet<DiskId> = store.drives().iter().map(|drive| drive.id).collect();
-            let is_lost = |drive: &Drive| drive.is_marked() && drive.failed().is_some();
+            let is_lost = |drive: &Drive| drive.health.is_marked() && drive.failed().is_some();
             for drive in store.drives().iter().filter(|drive| !is_lost(drive)) {
                 mark(drive, disks.clone())?;
-                drive.set_marked();
+                drive.health.set_marked();
             }
             Ok(())
         });
@@ -433,7 +437,10 @@ impl HeartbeatLoop {
     }
 
     fn unmarked(&self) -> bool {
-        self.store.drives().iter().any(|drive| !drive.is_marked())
+        self.store
+            .drives()
+            .iter()
+            .any(|drive| !drive.health.is_marked())
     }
 
     async fn heartbeat(
@@ -483,7 +490,7 @@ impl HeartbeatLoop {
             .store
             .drives()
             .into_iter()
-            .filter_map(|drive| drive.longest_write());
+            .filter_map(|drive| drive.health.longest_write());
         report.waiting.longest = writes.max().unwrap_or_default();
         Some(report)
     }

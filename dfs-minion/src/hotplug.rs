@@ -149,8 +149,8 @@ impl Hotplug {
         }
         let drive = Drive::new(id, path.to_owned(), disk, self.threads, self.reserve);
         let drive = drive.map_err(declined)?;
-        drive.set_marked();
-        drive.hold(Some(lock));
+        drive.health.set_marked();
+        drive.health.hold(Some(lock));
         Ok(Arc::new(drive))
     }
 

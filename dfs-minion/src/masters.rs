@@ -44,7 +44,7 @@ pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl F
         let group = masters.changed(known.as_ref()).await;
         let warns = group.is_other_than(known.as_ref());
         let mut drives = store.drives();
-        drives.retain(|drive| drive.failed().is_none() && (warns || !drive.crawls()));
+        drives.retain(|drive| drive.failed().is_none() && (warns || !drive.health.crawls()));
         if !warns && drives.iter().any(|drive| drive.is_fast()) {
             drives.retain(|drive| drive.is_fast());
         } else if !warns {

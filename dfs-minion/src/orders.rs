@@ -257,7 +257,7 @@ impl Orders {
                 .map(|block| block.drive.load.verifying.lock()),
         )
         .await;
-        let target = copy::Target {
+        let target = Target {
             block: order.block,
             session,
             length: *length,

@@ -56,8 +56,9 @@ impl Scrubber {
         loop {
             running.retain(|(drive, _)| drive.failed().is_none());
             for drive in self.store.drives() {
-                let is_ready =
-                    drive.failed().is_none() && drive.is_marked() && !drive.is_starting();
+                let is_ready = drive.failed().is_none()
+                    && drive.health.is_marked()
+                    && !drive.health.is_starting();
                 if is_ready && !running.iter().any(|(known, _)| Arc::ptr_eq(known, &drive)) {
                     let task = dfs_host::task::spawn(self.clone().scrub(Arc::clone(&drive)));
                     running.push((drive, AbortOnDropHandle::new(task)));

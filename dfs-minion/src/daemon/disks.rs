@@ -174,7 +174,7 @@ fn open(
         let drive = Drive::new(id, path.clone(), disk, threads, settings.reserve);
         let drive = drive.map_err(|why| machine(format!("cannot use {path}"), why))?;
         if !is_new {
-            drive.set_marked();
+            drive.health.set_marked();
         }
         drives.push((Arc::new(drive), failure));
     }

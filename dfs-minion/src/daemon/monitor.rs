@@ -51,22 +51,22 @@ impl Site for Monitor {
             scrape.gauges(name, help, series);
         };
         by_disk("dfs_minion_disk_size_bytes", "Size of the disk.", |drive| {
-            drive.room().0
+            drive.space.room().0
         });
         by_disk(
             "dfs_minion_disk_free_bytes",
             "Space available for blocks.",
-            |drive| drive.room().1,
+            |drive| drive.space.room().1,
         );
         by_disk(
             "dfs_minion_disk_used_bytes",
             "Size of the block files.",
-            |drive| drive.held().0,
+            |drive| drive.space.held().0,
         );
         by_disk(
             "dfs_minion_disk_replicas",
             "Block files on the disk.",
-            |drive| drive.held().1,
+            |drive| drive.space.held().1,
         );
         by_disk(
             "dfs_minion_disk_failed",

@@ -71,7 +71,7 @@ impl<S> Guarded<S> {
             let why = format!("{principal} may not call {}", call.name());
             return Err(BlockError::Denied(why));
         }
-        let is_peer = principal.role == Role::Minion && self.keyring.principal() != Some(principal);
+        let is_peer = principal.role == Minion && self.keyring.principal() != Some(principal);
         if is_peer && matches!(call, Call::ChangeDisk { .. }) {
             return Err(BlockError::Denied(
                 "it is the disk of another minion".to_owned(),

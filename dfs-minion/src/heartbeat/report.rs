@@ -112,7 +112,7 @@ impl Observer {
         {
             (read, self.reads_sent) = (store.take_read(), Some(Instant::now()));
         }
-        drives.retain(|drive| has_changed && drive.crawls());
+        drives.retain(|drive| has_changed && drive.health.crawls());
         (has_changed || !read.is_empty()).then(|| Observation {
             minion: registered.minion,
             incarnation: registered.incarnation,
@@ -126,10 +126,10 @@ impl Observer {
 fn note(drive: &Drive) -> DiskNote {
     DiskNote {
         is_fast: drive.is_fast(),
-        is_starting: drive.is_starting(),
+        is_starting: drive.health.is_starting(),
         // A drain is the remedy.
-        crawls: drive.crawls() && !drive.drains(),
-        hangs: drive.longest_write() >= Some(HANG_MIN),
+        crawls: drive.health.crawls() && !drive.drains(),
+        hangs: drive.health.longest_write() >= Some(HANG_MIN),
     }
 }
 
@@ -158,8 +158,8 @@ pub(super) fn volumes(store: &Store) -> Vec<(DiskId, u64)> {
 
 pub(super) fn disks(store: &Store) -> Vec<DiskState> {
     let state = |drive: &Arc<Drive>| {
-        let (bytes_total, bytes_free) = drive.room();
-        let (bytes_used, blocks) = drive.held();
+        let (bytes_total, bytes_free) = drive.space.room();
+        let (bytes_used, blocks) = drive.space.held();
         DiskState {
             disk: drive.id,
             path: drive.path.clone(),
@@ -167,7 +167,7 @@ pub(super) fn disks(store: &Store) -> Vec<DiskState> {
             bytes_free,
             bytes_used,
             // A disk that is still starting must not pass for empty.
-            blocks: blocks.max(drive.is_starting().into()),
+            blocks: blocks.max(drive.health.is_starting().into()),
             failed: drive.failed().map(str::to_owned),
         }
     };

@@ -52,7 +52,7 @@ impl Orders {
                 let obstacle = self.relocate_all(&drive, blocks, Destination::Slow).await;
                 *drive.obstacle.lock() = obstacle;
             } else if drive.is_fast()
-                && drive.percent_used() >= FAST_PERCENTS.0
+                && drive.space.percent_used() >= FAST_PERCENTS.0
                 && !self.store.slow_drives(BLOCK_BYTES_MAX).is_empty()
             {
                 self.relocate_all(&drive, self.oldest(&drive), Destination::OnlySlow)
@@ -65,7 +65,7 @@ impl Orders {
 
     /// The oldest intact sealed blocks whose move brings a fast disk down to its lower mark.
     fn oldest(&self, drive: &Arc<Drive>) -> Vec<BlockId> {
-        let (total, free) = drive.room();
+        let (total, free) = drive.space.room();
         let mut excess = total
             .saturating_sub(free)
             .saturating_sub(total / 100 * FAST_PERCENTS.1);
@@ -121,7 +121,8 @@ impl Orders {
         if self.store.is_starting() {
             return Ok(());
         }
-        let fits = |other: &Arc<Drive>| other.takes_new() && other.room().1 > replica.length.into();
+        let fits =
+            |other: &Arc<Drive>| other.takes_new() && other.space.room().1 > replica.length.into();
         if !self.store.drives().iter().any(fits) {
             return Err(DrainObstacle::NoSpace);
         }

@@ -186,14 +186,15 @@ impl Catalog {
             let working = drives.iter().filter(works);
             state.copy = None;
             // The log's small syncs suit a fast disk, and let hard disks sleep.
-            let suits = |drive: &Drive| drive.is_fast() && drive.room().1 >= 4 * LEFT_MIN + bytes;
+            let suits =
+                |drive: &Drive| drive.is_fast() && drive.space.room().1 >= 4 * LEFT_MIN + bytes;
             state.drive = working
-                .max_by_key(|drive| (suits(drive), drive.room().1))
+                .max_by_key(|drive| (suits(drive), drive.space.room().1))
                 .cloned();
         }
         let drive = state.drive.clone()?;
-        drive.taken(bytes);
-        (drive.room().1 >= LEFT_MIN).then_some(drive)
+        drive.space.taken(bytes);
+        (drive.space.room().1 >= LEFT_MIN).then_some(drive)
     }
 
     /// Syncs pending log writes.
@@ -230,7 +231,7 @@ impl Catalog {
         state.copy = None;
         if let Some(drive) = state.drive.take() {
             if crate::store::is_full(why) {
-                drive.note_full();
+                drive.space.note_full();
             } else if !is_scarce(why) && why.kind() != io::ErrorKind::NotFound {
                 drive.fail(&format!("the standby copy could not be written: {why}"));
             }

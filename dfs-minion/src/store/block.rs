@@ -258,7 +258,7 @@ impl Block {
     pub(super) fn recount(&self, file_bytes: u64) {
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.file_bytes, file_bytes);
-        self.drive.recount(before, file_bytes);
+        self.drive.space.recount(before, file_bytes);
     }
 
     /// Releases exclusive access, so that another task may change or drop the block.
@@ -274,8 +274,8 @@ impl Block {
         state.synced = synced;
         state.file_bytes = file_bytes;
         state.damaged = damaged;
-        self.drive.recount(0, file_bytes);
-        self.drive.count_block(true);
+        self.drive.space.recount(0, file_bytes);
+        self.drive.space.count_block(true);
     }
 
     /// Whether the replica is known to be damaged.

@@ -87,7 +87,7 @@ pub(crate) enum Destination {
 /// Whether a block of `bytes` fits beside the blocks that are being written.
 fn is_ample(drive: &Drive, bytes: u32) -> bool {
     let coming = drive.load.writers() as u64 * u64::from(BLOCK_BYTES_MAX);
-    drive.room().1 >= coming + u64::from(bytes)
+    drive.space.room().1 >= coming + u64::from(bytes)
 }
 
 impl Store {
@@ -95,7 +95,7 @@ impl Store {
     pub(crate) fn slow_drives(&self, bytes: u32) -> Vec<Arc<Drive>> {
         let mut all = self.drives();
         all.retain(|one| {
-            one.takes_new() && !one.is_fast() && !one.crawls() && is_ample(one, bytes)
+            one.takes_new() && !one.is_fast() && !one.health.crawls() && is_ample(one, bytes)
         });
         all
     }
@@ -116,17 +116,17 @@ impl Store {
         open.retain(|drive| drive.takes_new());
         let rank = |drive: &Arc<Drive>| {
             let class = match (destination, drive.is_fast()) {
-                (Destination::Fast, true) if drive.percent_used() > FAST_PERCENT_MAX => 2,
+                (Destination::Fast, true) if drive.space.percent_used() > FAST_PERCENT_MAX => 2,
                 (_, is_fast) => u8::from(is_fast != (destination == Destination::Fast)),
             };
-            (drive.crawls(), class, drive.load.writers())
+            (drive.health.crawls(), class, drive.load.writers())
         };
         let ample = open.iter().filter(|drive| is_ample(drive, bytes));
         let ranked = Vec::from_iter(ample.map(|drive| (rank(drive), drive)));
         let best = ranked.iter().map(|(rank, _)| *rank).min();
         let tied = ranked.iter().filter(|(rank, _)| Some(*rank) == best);
         let chosen = in_turn(&Vec::from_iter(tied.map(|(_, drive)| *drive)))
-            .or_else(|| open.iter().max_by_key(|drive| drive.room().1));
+            .or_else(|| open.iter().max_by_key(|drive| drive.space.room().1));
         let chosen = chosen.cloned().ok_or_else(|| self.no_drive(id))?;
         Ok(occupy(chosen))
     }
@@ -151,7 +151,9 @@ impl Store {
             let others = drives.iter().filter(is_neighbour);
             let others = others.filter_map(|other| Some(other.speed.reading(now)?.unit_time));
             let own = drive.speed.reading(now);
-            drive.set_crawling(own.is_some_and(|own| own.crawls_beside(others.collect())));
+            drive
+                .health
+                .set_crawling(own.is_some_and(|own| own.crawls_beside(others.collect())));
         }
     }
 }
@@ -160,7 +162,7 @@ impl Store {
 fn in_turn<'a>(drives: &[&'a Arc<Drive>]) -> Option<&'a Arc<Drive>> {
     let mut total = 0;
     let earned = drives.iter().map(|drive| {
-        let weight = (drive.room().1 >> 20).cast_signed() + 1;
+        let weight = (drive.space.room().1 >> 20).cast_signed() + 1;
         total += weight;
         (
             drive.credit.fetch_add(weight, Ordering::Relaxed) + weight,

@@ -66,7 +66,10 @@ fn a_start_opens_no_sealed_block_and_the_first_read_checks_it() {
         disk.flip(&file_name(BLOCK), 9, 1).unwrap();
         let store = open_store(&disk);
         assert_eq!(store.replicas(), [before]);
-        assert_eq!(store.drives()[0].held(), world.store.drives()[0].held());
+        assert_eq!(
+            store.drives()[0].space.held(),
+            world.store.drives()[0].space.held()
+        );
         assert_eq!(
             store.read(BLOCK, 0, 10, None).await,
             Err(BlockError::Gone(BLOCK))
@@ -124,8 +127,8 @@ fn the_file_decides_where_the_list_is_outdated() {
         );
         assert_eq!(store.take_changed(9), [BLOCK]);
         assert_eq!(
-            open_store(&world.disk).drives()[0].held(),
-            other.store.drives()[0].held()
+            open_store(&world.disk).drives()[0].space.held(),
+            other.store.drives()[0].space.held()
         );
         world.disk.remove(&file_name(BLOCK)).unwrap();
         assert_eq!(open_store(&world.disk).replicas(), []);
@@ -171,7 +174,7 @@ async fn a_slow_disk_joins_later_and_none_of_its_blocks_is_called_absent() {
     let store = Store::start(drives, Some(FILESYSTEM), (clock, Pace::default()))
         .await
         .unwrap();
-    while store.drives()[0].is_starting() {
+    while store.drives()[0].health.is_starting() {
         tokio::task::yield_now().await;
     }
     store.read(BLOCK, 0, 10, None).await.unwrap();
@@ -209,13 +212,13 @@ fn a_class_or_a_crawling_disk_changes_the_choice_but_causes_no_lack_of_space() {
         write(&world, 1..5, true).await;
         let copy = store.begin_copy((BLOCK, 10), SESSION, Destination::Slow);
         assert!(!copy.unwrap().0.drive.is_fast());
-        drives[0].note_full();
-        drives[1].set_crawling(true);
+        drives[0].space.note_full();
+        drives[1].health.set_crawling(true);
         write(&world, 5..8, true).await;
         assert_eq!(counts(store), [4, 0, 3]);
-        drives[2].note_full();
+        drives[2].space.note_full();
         write(&world, 8..9, true).await;
-        drives[1].note_full();
+        drives[1].space.note_full();
         drives[0].measure();
         let begin = |destination| {
             store
@@ -231,7 +234,7 @@ fn a_class_or_a_crawling_disk_changes_the_choice_but_causes_no_lack_of_space() {
 fn a_probe_readmits_a_disk_that_has_recovered() {
     let world = on(&[disk_of("slow", GIB), disk_of("slow", GIB)]);
     let drives = world.store.drives();
-    drives[0].set_crawling(true);
+    drives[0].health.set_crawling(true);
     drives[0].probe();
     assert!(
         drives[0]
@@ -240,7 +243,7 @@ fn a_probe_readmits_a_disk_that_has_recovered() {
             .is_some()
     );
     world.store.judge_speeds();
-    assert!(!drives[0].crawls() && drives[0].disk.open("probe").is_err());
+    assert!(!drives[0].health.crawls() && drives[0].disk.open("probe").is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -264,9 +267,9 @@ async fn viewers_wake_a_slow_disk_once_an_hour_and_find_its_hang() {
     disk.hold_syncs(true);
     assert!(trial(false).now_or_never().is_none());
     advance(minute / 3).await;
-    let spinning_up = drive.longest_write();
+    let spinning_up = drive.health.longest_write();
     advance(minute / 3).await;
-    let hanging = drive.longest_write();
+    let hanging = drive.health.longest_write();
     disk.hold_syncs(false);
     assert_eq!(
         (spinning_up, hanging),
@@ -282,7 +285,7 @@ async fn viewers_wake_a_slow_disk_once_an_hour_and_find_its_hang() {
             .all(|wakes| trial(*wakes).now_or_never().is_none())
     );
     advance(minute / 6).await;
-    let hanging = drive.longest_write();
+    let hanging = drive.health.longest_write();
     disk.hold_syncs(false);
     assert_eq!(hanging, Some(minute / 6), "status allows for no spin-up");
 }
@@ -323,10 +326,10 @@ fn a_power_cut_at_any_step_of_a_move_loses_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_start_may_take_long_but_not_hang() {
     let drive = &on(&[disk_of("slow", GIB)]).store.drives()[0];
-    drive.set_starting(true);
+    drive.health.set_starting(true);
     for second in 0..400 {
         if second < 300 {
-            drive.note_start_step();
+            drive.health.note_start_step();
         }
         drive.threads.submit(|| {}).unwrap();
         advance(Duration::from_secs(1)).await;
@@ -344,6 +347,6 @@ async fn an_only_ssd_is_judged_beside_the_hard_disks_but_not_the_reverse() {
         drives[1].speed.timed(1, || {});
         advance(Duration::from_secs(6)).await;
         world.store.judge_speeds();
-        assert_eq!(drives[0].crawls(), crawls);
+        assert_eq!(drives[0].health.crawls(), crawls);
     }
 }

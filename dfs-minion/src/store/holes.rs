@@ -98,7 +98,7 @@ impl Store {
             // A handle whose sync failed must not be reused.
             self.opened.forget(block.id);
             if is_full(&error) {
-                block.drive.note_full();
+                block.drive.space.note_full();
                 return BlockError::Full;
             }
             if is_scarce(&error) {

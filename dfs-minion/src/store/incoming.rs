@@ -147,7 +147,7 @@ impl Store {
         {
             match is_full(&error) {
                 // The list stays, and the next start punches its holes.
-                true => copy.drive.note_full(),
+                true => copy.drive.space.note_full(),
                 false => broken(error),
             }
         }

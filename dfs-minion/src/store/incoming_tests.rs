@@ -61,7 +61,7 @@ async fn copy(world: &World, given_up: GivenUp) -> Result<(), BlockError> {
 fn a_copy_replaces_a_damaged_replica_once_complete() {
     runtime().block_on(async {
         let world = damaged(1).await;
-        let used = world.store.drives()[0].held();
+        let used = world.store.drives()[0].space.held();
         let begun = begin(&world).expect("free space");
         let there = world.store.replica(BLOCK).expect("still there");
         assert!(there.damaged && there.length == LENGTH);
@@ -72,14 +72,14 @@ fn a_copy_replaces_a_damaged_replica_once_complete() {
         let there = world.store.replica(BLOCK).expect("there");
         assert!(there.sealed && !there.damaged && there.length == LENGTH);
         world.check_bytes(BLOCK, &world.expected[&BLOCK]).await;
-        assert_eq!(world.store.drives()[0].held(), used);
+        assert_eq!(world.store.drives()[0].space.held(), used);
         assert_eq!(world.disk.list("blocks").expect("there").len(), 1);
 
         copy(&world, given_up()).await.expect("copied");
         assert_eq!(world.store.replica(BLOCK).expect("there").punched, 3);
         let gone = world.store.read(BLOCK, 0, 10, None).await;
         assert_eq!(gone, Err(BlockError::Gone(BLOCK)));
-        assert!(world.store.drives()[0].held().0 < used.0 - u64::from(PIECE * 4));
+        assert!(world.store.drives()[0].space.held().0 < used.0 - u64::from(PIECE * 4));
     });
 }
 
@@ -100,7 +100,7 @@ fn a_dropped_copy_is_never_installed() {
         assert_eq!(placed, Err(BlockError::NotHere(BLOCK)));
         assert_eq!(store.replica(BLOCK), None);
         assert_eq!(world.disk.list("blocks").expect("there"), [""; 0]);
-        assert_eq!(store.drives()[0].held(), (0, 0));
+        assert_eq!(store.drives()[0].space.held(), (0, 0));
     });
 }
 
@@ -205,18 +205,18 @@ fn a_copy_uses_another_disk_if_the_original_disk_is_full() {
             let length = u32::try_from(free + more).expect("small");
             assert_eq!(world.store.drives()[0].has_room_beside(length.into()), fits);
         }
-        world.store.drives()[0].note_full();
+        world.store.drives()[0].space.note_full();
         let begun = begin(&world);
         assert_eq!(begun.map(|_| ()), Err(BlockError::Full));
 
         let other = SimulatedDisk::new(6, 64 << 20);
         world.store = open_all(&[&world.disk, &other], LATER);
-        world.store.drives()[0].note_full();
+        world.store.drives()[0].space.note_full();
         copy(&world, given_up()).await.expect("copied");
         let gone = world.store.read(BLOCK, 0, 10, None).await;
         assert_eq!(gone, Err(BlockError::Gone(BLOCK)));
         assert_eq!(world.disk.list("blocks").expect("there"), [""; 0]);
-        assert_eq!(world.store.drives()[0].held(), (0, 0));
+        assert_eq!(world.store.drives()[0].space.held(), (0, 0));
         let there = world
             .store
             .look(BLOCK, Depth::Paced(Work::Scrub))

@@ -46,7 +46,7 @@ impl Store {
         if drive.failed().is_some() {
             return;
         }
-        if list.needs_rewrite(drive.held().1) {
+        if list.needs_rewrite(drive.space.held().1) {
             let all = Vec::from_iter(
                 self.blocks
                     .read()

@@ -90,7 +90,7 @@ pub(super) fn blocks_of(
     drive.disk.create_folder(BLOCKS)?;
     let names: BTreeSet<String> = drive
         .disk
-        .list_slowly(BLOCKS, &|| drive.note_start_step())?
+        .list_slowly(BLOCKS, &|| drive.health.note_start_step())?
         .into_iter()
         .collect();
     for name in names.iter().filter(|name| is_partial_copy(name)) {
@@ -147,7 +147,7 @@ fn examine_all(
         let mut found = Vec::new();
         while let Some(id) = ids.get(next.fetch_add(1, Ordering::Relaxed)) {
             found.extend(open_block(drive, *id, names, filesystem)?);
-            drive.note_start_step();
+            drive.health.note_start_step();
         }
         Ok(found)
     };
@@ -209,7 +209,7 @@ fn open_block(
         Ok(false) => None,
         Err(error) if is_full(&error) => {
             // The remaining steps need free space and run at the next start.
-            drive.note_full();
+            drive.space.note_full();
             // Reopen the file, because a sync may have failed on the old handle.
             let file = drive.disk.open(&file_name(id))?;
             Some(recovered(drive, id, file, found, sidecar))
@@ -245,7 +245,8 @@ fn examine(
     // disk. Evict them, so that the scan reads the disk.
     file.sync()?;
     file.forget_cached(0, file.len()?);
-    let mut found = recover::scan_slowly(file, id, sidecar.end(), &|| drive.note_start_step())?;
+    let mut found =
+        recover::scan_slowly(file, id, sidecar.end(), &|| drive.health.note_start_step())?;
     found.damaged |= rotten;
     // A trailer without a valid index means corruption, or power loss during the footer write. All
     // pieces were synced before that write. The master orders the seal again, which repairs both

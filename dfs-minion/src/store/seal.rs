@@ -111,7 +111,7 @@ impl Store {
                 let result = if let Err(failed) = block.in_service() {
                     failed
                 } else if is_full(&error) {
-                    block.drive.note_full();
+                    block.drive.space.note_full();
                     BlockError::Full
                 } else if is_scarce(&error) {
                     BlockError::Unavailable(error.to_string())
@@ -255,7 +255,7 @@ impl Block {
         self.drive.load.note_stream(self.id, false);
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.file_bytes, file_bytes);
-        self.drive.recount(before, file_bytes);
+        self.drive.space.recount(before, file_bytes);
         state.phase = Phase::Sealed;
         state.length = length;
         state.synced = length;
@@ -305,8 +305,8 @@ impl Block {
     pub(super) fn uncount(&self) {
         let bytes = std::mem::take(&mut self.state.lock().file_bytes);
         if bytes > 0 {
-            self.drive.recount(bytes, 0);
-            self.drive.count_block(false);
+            self.drive.space.recount(bytes, 0);
+            self.drive.space.count_block(false);
         }
     }
 }

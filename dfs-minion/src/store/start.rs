@@ -35,7 +35,7 @@ fn scan(
 ) -> impl Future<Output = Scan> + use<> {
     let ((sender, scanned), own, drive) =
         (oneshot::channel(), Arc::clone(drive), Arc::clone(drive));
-    drive.set_starting(true);
+    drive.health.set_starting(true);
     let started = threads::start("scan", move || {
         drop(sender.send(blocks_of(&own, filesystem)))
     });
@@ -68,7 +68,7 @@ impl Store {
                 Err(error) if drives.len() == 1 || is_scarce(&error) => return Err(error),
                 Err(error) => fail(&drive, &error),
             }
-            drive.set_starting(false);
+            drive.health.set_starting(false);
         }
         let opening = move || Store::of(drives, deduplicate(found), filesystem, (clock, pace));
         let store = Arc::new(threads::blocking(opening).await?);
@@ -94,12 +94,15 @@ impl Store {
             Ok(_) => {}
             Err(error) => fail(drive, &error),
         }
-        drive.set_starting(false);
+        drive.health.set_starting(false);
     }
 
     /// Whether a disk may have blocks that the catalog lacks.
     pub(crate) fn is_starting(&self) -> bool {
-        self.drives.read().iter().any(|drive| drive.is_starting())
+        self.drives
+            .read()
+            .iter()
+            .any(|drive| drive.health.is_starting())
     }
 
     /// Fails while a disk starts.

@@ -318,12 +318,12 @@ impl Block {
         }
         // Small steps on a filling disk: preallocation must not take space granted to other writers.
         let step = end
-            .min(self.drive.room().1 / 256)
+            .min(self.drive.space.room().1 / 256)
             .clamp(RESERVE_STEP_MIN, RESERVE_STEP_MAX);
         let upto = end.max(reserved + step);
         match file.reserve(reserved, upto - reserved) {
             Ok(()) => {
-                self.drive.taken(upto - reserved);
+                self.drive.space.taken(upto - reserved);
                 Ok(upto)
             }
             // The file system does not support preallocation; continue without it.
@@ -336,9 +336,9 @@ impl Block {
         let mut state = self.state.lock();
         if extended.end > state.file_bytes {
             if state.file_bytes == 0 {
-                self.drive.count_block(true);
+                self.drive.space.count_block(true);
             }
-            self.drive.recount(state.file_bytes, extended.end);
+            self.drive.space.recount(state.file_bytes, extended.end);
             state.file_bytes = extended.end;
         }
         let Some(mut tail) = state.tail.take() else {
@@ -409,7 +409,7 @@ impl Block {
         match failure {
             Failure::Rejected(error) => error,
             Failure::Io(error) if is_full(&error) => {
-                self.drive.note_full();
+                self.drive.space.note_full();
                 BlockError::Full
             }
             Failure::Io(error) if error.kind() == io::ErrorKind::AlreadyExists => {

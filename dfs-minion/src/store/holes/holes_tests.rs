@@ -49,7 +49,7 @@ fn punched_pieces_are_unreadable_and_their_space_is_freed() {
         let mut world = sealed(1).await;
         let (free, used) = (
             world.disk.space().expect("known").free,
-            world.store.drives()[0].held().0,
+            world.store.drives()[0].space.held().0,
         );
         // From inside the second piece to inside the last but one: 36 whole pieces.
         let holes = vec![(PIECE + 1, PIECE * 39 - 1)];
@@ -62,7 +62,7 @@ fn punched_pieces_are_unreadable_and_their_space_is_freed() {
             (bytes - 3 * 4096..bytes + 37 * 64).contains(&freed),
             "{freed}"
         );
-        let counted = used - world.store.drives()[0].held().0;
+        let counted = used - world.store.drives()[0].space.held().0;
         assert_eq!(counted, freed + 4096);
         let want = world.expected.get_mut(&BLOCK).expect("known");
         (want.holes, want.orders) = (holes.clone(), 1);
@@ -84,7 +84,7 @@ fn punched_pieces_are_unreadable_and_their_space_is_freed() {
         let want = world.expected.get_mut(&BLOCK).expect("known");
         (want.holes, want.orders) = (all, 2);
         world.crash(Crash::PowerAtWorst).await;
-        let after = world.store.drives()[0].held().0;
+        let after = world.store.drives()[0].space.held().0;
         assert_eq!(
             used - after,
             u64::from(PIECE * 38 + 38 * 64) / 4096 * 4096 - 4096
@@ -92,7 +92,7 @@ fn punched_pieces_are_unreadable_and_their_space_is_freed() {
 
         world.store.drop_blocks(&[BLOCK]).await.expect("dropped");
         assert_eq!(world.disk.list("blocks").expect("there"), [""; 0]);
-        assert_eq!(world.store.drives()[0].held(), (0, 0));
+        assert_eq!(world.store.drives()[0].space.held(), (0, 0));
     });
 }
 
@@ -126,7 +126,7 @@ fn a_power_cut_during_a_punch_leaves_the_old_or_the_new_holes() {
                 // An interrupted order can be repeated, and the space is freed either way.
                 let again = vec![(0, PIECE * 5), (PIECE * 10, PIECE * 30)];
                 world.store.punch(BLOCK, 2, again).await.expect("punched");
-                let used = world.store.drives()[0].held().0;
+                let used = world.store.drives()[0].space.held().0;
                 let file = world.disk.open(&file_name(BLOCK)).expect("there");
                 let freed = file.len().expect("known") - used;
                 assert!(freed >= u64::from(PIECE * 25) - 4 * 4096, "{freed}");
