@@ -19,13 +19,14 @@ use crate::{
         core::Core,
         flush::traffic,
         send::park,
-        table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table, scan_interval},
+        table::{IDLE_SCAN_INTERVAL, Table, scan_interval},
     },
     link::{Session, Tally},
 };
 use dfs_proto::{
     change::{ACCESSES_MAX, Change},
     session::{BadReplica, Event, Events, FLUSH_PROGRESSES},
+    timing::CLOSE_DELAY,
 };
 use futures::future::{BoxFuture, FutureExt, join, join_all};
 use std::{sync::Arc, time::Duration};

@@ -21,7 +21,9 @@ use crate::{
     link::Session,
 };
 use dfs_host::task;
-use dfs_proto::{change::Change, extent::INLINE_BYTES_MAX, id::InodeId, view::View};
+use dfs_proto::{
+    change::Change, extent::INLINE_BYTES_MAX, id::InodeId, timing::CLOSE_DELAY, view::View,
+};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use stages::{Limits, Need, Stages};
@@ -34,9 +36,6 @@ use tokio::{sync::Notify, time::timeout};
 
 /// Maximum inodes closed in one change.
 pub(crate) const CLOSE_MAX: usize = 1024;
-
-/// Delay for batching closes.
-pub(crate) const CLOSE_DELAY: Duration = Duration::from_millis(50);
 
 /// Interval between scans of the retained idle files.
 pub(crate) const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(5);

@@ -23,6 +23,7 @@ use dfs_proto::{
     id::{BlockId, FilesystemId, MinionId},
     minion::{Liveness, MinionEntry},
     service::{Append, Appended, BlockBytes, MinionClient},
+    timing::CALL_MAX,
     wire::{Address, DialError, Keyring, Pool, PoolSettings, unless_silent, within},
 };
 use parking_lot::{Mutex, RwLock};
@@ -40,9 +41,6 @@ use std::{
     time::Duration,
 };
 use tarpc::{client::RpcError, context::Context};
-
-/// The deadline of a call whose link never falls silent: the longest that the wire allows.
-const CALL_MAX: Duration = Duration::from_secs(600);
 
 /// The name of an append among the waits.
 const APPEND: &str = "an append";

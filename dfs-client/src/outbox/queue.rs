@@ -2,14 +2,13 @@
 
 use super::entry::Entry;
 use dfs_host::journal::{Journal, Recorded};
-use dfs_proto::{id::InodeId, session::batch::BATCH_CHANGES_MAX};
+use dfs_proto::{id::InodeId, session::batch::BATCH_CHANGES_MAX, timing::WINDOW_AGE_MAX};
 use std::{
     collections::{HashMap, VecDeque},
     time::Duration,
 };
 
-/// The bounds of the window. They limit both the loss in a crash and the wait of a recall.
-const AGE_MAX: Duration = Duration::from_millis(50);
+/// The bounds of the window, beside its age. They limit both the loss in a crash and the wait of a recall.
 const CHANGES_MAX: usize = 1024;
 const BYTES_MAX: usize = 8 << 20;
 
@@ -52,7 +51,7 @@ impl Queue {
     pub(crate) fn is_full(&self, now: Duration) -> bool {
         let is_old = self
             .volatile_since()
-            .is_some_and(|since| since + AGE_MAX <= now);
+            .is_some_and(|since| since + WINDOW_AGE_MAX <= now);
         is_old || self.entries.len() >= CHANGES_MAX || self.bytes >= BYTES_MAX
     }
 
@@ -203,7 +202,7 @@ mod tests {
     fn the_window_is_full_by_age_count_or_bytes() {
         let mut queue = Queue::after(10, Journal::default());
         queue.push(entry(None), MS);
-        assert!(!queue.is_full(AGE_MAX) && queue.is_full(AGE_MAX + MS));
+        assert!(!queue.is_full(WINDOW_AGE_MAX) && queue.is_full(WINDOW_AGE_MAX + MS));
         let (last, is_due) = queue.push(entry(Some((BYTES_MAX, 1))), MS);
         assert!(queue.is_full(MS) && is_due && queue.due(0) == Some(MS));
         queue.remove(last);
@@ -227,13 +226,13 @@ mod tests {
             (queue.due(0), queue.volatile()),
             (Some(MS + REDO_AGE), None)
         );
-        let later = MS + AGE_MAX;
+        let later = MS + WINDOW_AGE_MAX;
         assert_eq!(queue.push(entry(None), later), (2, true));
         assert_eq!(
             (queue.due(0), queue.volatile()),
             (Some(later + BATCH_AGE), Some(2))
         );
-        assert!(!queue.is_full(later) && queue.is_full(later + AGE_MAX));
+        assert!(!queue.is_full(later) && queue.is_full(later + WINDOW_AGE_MAX));
     }
 
     #[test]

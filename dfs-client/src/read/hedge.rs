@@ -12,6 +12,7 @@ use crate::{
 use dfs_host::task;
 use dfs_proto::{
     block::BlockPlace, checksum::Crc32c, error::BlockError, id::MinionId, service::BlockBytes,
+    timing::LINK_SILENCE,
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use std::{sync::Arc, time::Duration};
@@ -19,9 +20,6 @@ use tokio::{
     runtime::Handle,
     time::{sleep, timeout},
 };
-
-/// The silence after which a read from one replica fails.
-const ATTEMPT_MAX: Duration = Duration::from_secs(3);
 
 /// The longest wait for a minion whose heartbeats the master misses, before the next replica is asked.
 const MISSED_WAIT: Duration = Duration::from_millis(500);
@@ -196,7 +194,7 @@ async fn lateness(minions: &Minions, asked: Asked, others: &[MinionId]) -> u64 {
             }
             // A minion with one hung disk is not silent.
             let is_stuck =
-                may_help && waited() >= ATTEMPT_MAX && minions.is_outpaced(minion, asked.at);
+                may_help && waited() >= LINK_SILENCE && minions.is_outpaced(minion, asked.at);
             if is_stuck || waited() >= MISSED_WAIT && minions.is_missed(minion) {
                 minions.passed_over(minion);
                 return 0;
@@ -234,7 +232,7 @@ async fn attempt(
     range: Range<'_>,
     minion: MinionId,
 ) -> (MinionId, Result<Vec<Run>, MinionFailure>) {
-    let read = minions.read(minion, range.place, range.parts, ATTEMPT_MAX);
+    let read = minions.read(minion, range.place, range.parts, LINK_SILENCE);
     let verified = read.await.and_then(|answers| {
         let mut answers = answers.into_iter();
         let runs = range.parts.iter().map(|&(start, end)| {

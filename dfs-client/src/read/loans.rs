@@ -11,7 +11,7 @@ use dfs_host::{
     loan::{EXCHANGE_MAX, Loan, Miss},
     task,
 };
-use dfs_proto::{block::BlockPlace, id::BlockId};
+use dfs_proto::{block::BlockPlace, id::BlockId, timing::LOAN_TERM};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{num::NonZeroUsize, sync::Arc, time::Duration};
@@ -30,9 +30,6 @@ const BLOCKS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
 /// The fetches of a block that trigger a loan. The exchange costs about as much as they do.
 const FETCHES_MIN: u8 = 3;
-
-/// The lifetime of a loan or a refusal. An open file delays the return of a deleted block's space.
-const TERM: Duration = Duration::from_secs(5);
 
 /// The longest wait for the disk. A read through the minion adds about as much.
 const POLL_MAX: Duration = Duration::from_micros(500);
@@ -133,7 +130,7 @@ impl Loans {
                 }
             }
             answered.cancel();
-            sleep(TERM).await;
+            sleep(LOAN_TERM).await;
             loans.set(block, Standing::Fetched(FETCHES_MIN - 1));
         });
     }
@@ -153,7 +150,11 @@ impl Loans {
 
     /// Returns a large range of a block, if it is borrowed and its disk delivers soon.
     pub(crate) async fn read_large(&self, block: BlockId, start: u32, end: u32) -> Option<Bytes> {
-        if self.slow_at.lock().is_some_and(|at| at.elapsed() < TERM) {
+        if self
+            .slow_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < LOAN_TERM)
+        {
             return None;
         }
         let standing = self.blocks.lock().peek(&block)?.clone();

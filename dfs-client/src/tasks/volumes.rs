@@ -5,18 +5,15 @@
 
 use super::late::cached_places;
 use crate::file::{core::Core, table::Table};
-use dfs_proto::{id::InodeId, session::late::DEPTH_MAX};
-use std::{sync::Arc, time::Duration};
+use dfs_proto::{id::InodeId, session::late::DEPTH_MAX, timing::VOLUME_CHECK_INTERVAL};
+use std::sync::Arc;
 use tokio::time::sleep;
-
-/// The interval between checks. It is far below the margin between the lease and a takeover.
-const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Never returns.
 pub(super) async fn guard(core: Arc<Core>, table: Arc<Table>) {
     let master = &core.master;
     loop {
-        sleep(INTERVAL).await;
+        sleep(VOLUME_CHECK_INTERVAL).await;
         let owned = master.owned.lock().clone();
         let Some(session) = master.last_session().filter(|_| !owned.is_empty()) else {
             continue;

@@ -13,7 +13,7 @@ use crate::{
         core::Core,
         flush::Progress,
         send::{self, Backoff},
-        table::{CLOSE_DELAY, CLOSE_MAX, Table, scan_interval},
+        table::{CLOSE_MAX, Table, scan_interval},
     },
     link::{Reply, Session},
     outbox::Entry,
@@ -28,6 +28,7 @@ use dfs_proto::{
         batch::Deferred,
         late::{OutboxChange, Step},
     },
+    timing::CLOSE_DELAY,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};

@@ -6,6 +6,7 @@
 
 use dfs_client::Program;
 use dfs_host::procfs;
+use dfs_proto::timing::FAILOVER_AWAITED;
 use fuser::{Request, RequestId};
 use libc::c_int;
 use parking_lot::Mutex;
@@ -17,9 +18,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The wait of a process that is exiting. It discards the result, and takes no more signals.
 const EXITING_WAIT: Duration = Duration::from_secs(10);
-
-/// The wait of a caller outside the mount's pid namespace after any signal. It outlasts a failover.
-const HIDDEN_WAIT: Duration = Duration::from_secs(20);
 
 /// How often the mount looks whether a caller has begun to wait.
 const SLEEP_LOOKS: u32 = 4;
@@ -115,7 +113,7 @@ impl Caller {
             let Some(status) = procfs::read(self.thread, "status") else {
                 // The kernel interrupts no read-ahead, which may outlive its thread.
                 self.interrupted().await;
-                return sleep(HIDDEN_WAIT).await;
+                return sleep(FAILOVER_AWAITED).await;
             };
             if is_killed(&status) {
                 return;

@@ -7,19 +7,16 @@ use super::problem::Problem;
 use dfs_proto::{
     minion::Liveness,
     service::{Alarm, MinionStatus, Reach, Status},
+    timing::PROBE_AWAITED,
     wire::{DialError, Keyring, probe, within},
 };
 use dfs_trust::Role;
 use futures::{StreamExt, future::join_all, stream};
-use std::time::Duration;
 
 /// Peers that each minion dials, so that the cost grows linearly with the cluster.
 const PEERS_MAX: usize = 8;
 /// Minions that are probed concurrently.
 const AT_ONCE: usize = 128;
-/// Deadline of a minion's probe of a peer. The dial takes up to 3 s, and its failure must still arrive.
-const PEER_TIMEOUT: Duration = Duration::from_secs(6);
-
 /// Probes the minions that send heartbeats.
 pub async fn probe_all(keyring: &Keyring, status: &Status) -> Reach {
     let mut reach = Reach::default();
@@ -58,7 +55,7 @@ pub async fn probe_all(keyring: &Keyring, status: &Status) -> Reach {
         peers.take(PEERS_MAX).map(move |(to, _)| (from, *to))
     });
     let probes = pairs.map(|((from, client), to)| async move {
-        let answer = client.probe(within(PEER_TIMEOUT), to.minion, to.addresses.clone());
+        let answer = client.probe(within(PROBE_AWAITED), to.minion, to.addresses.clone());
         (from.minion, to.minion, answer.await)
     });
     for (from, to, answer) in join_all(Vec::from_iter(probes)).await {

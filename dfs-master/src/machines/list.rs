@@ -6,15 +6,13 @@ use dfs_proto::{
     error::FsError,
     id::SessionId,
     service::{Fleet, IdentityState, MachineStatus, Presence},
+    timing::MOUNT_SILENCE,
 };
 use dfs_trust::Role;
 use std::{collections::BTreeMap, time::Duration};
 
 /// Maximum sessions examined.
 pub(super) const SESSIONS_MAX: usize = 1000;
-
-/// A session counts as a live mount for this long after a renewal.
-pub(super) const MOUNT_SILENCE: Duration = Duration::from_secs(10);
 
 /// A master that lacks more entries would delay all changes until it has them.
 const LAG_MAX: u64 = 1000;

@@ -5,7 +5,7 @@
 
 use super::{
     find,
-    list::{MOUNT_SILENCE, SESSIONS_MAX, list},
+    list::{SESSIONS_MAX, list},
 };
 use crate::{leader::Leader, minions::limits};
 use dfs_host::report::Problem;
@@ -16,6 +16,7 @@ use dfs_proto::{
     mount::{Ending, MountHealth, PURPOSE},
     service::{Alarm, MachineStatus, MountState, MountStatus, Presence},
     time::Timestamp,
+    timing::MOUNT_SILENCE,
 };
 use std::{collections::BTreeMap, time::Duration};
 

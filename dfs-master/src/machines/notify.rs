@@ -9,7 +9,7 @@ use dfs_host::{
     task,
 };
 use dfs_meta::command::MachinesChange;
-use dfs_proto::service::Alarm;
+use dfs_proto::{service::Alarm, timing::OUTAGE_AFTER};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Write},
@@ -26,8 +26,6 @@ const LASTS: Duration = Duration::from_secs(5);
 const RUN_MAX: Duration = Duration::from_secs(30);
 /// A new leader needs `dead-after` and this time to find all alarms again.
 const REDISCOVERY: Duration = Duration::from_secs(10);
-/// An election takes less.
-const LEADERLESS_AFTER: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Key = (String, String);
@@ -138,7 +136,7 @@ pub(crate) async fn watch_for_leader(member: &Member, program: &Path) {
         if member.has_leader() {
             led_at = now;
         }
-        let is_due = is_first && now >= led_at + LEADERLESS_AFTER - LASTS
+        let is_due = is_first && now >= led_at + OUTAGE_AFTER - LASTS
             || !differences.notified.is_empty() && led_at != now;
         let present = Vec::from_iter(is_due.then(|| no_leader(member)));
         for (key, alarm, begins) in differences.due(&present, now, true) {

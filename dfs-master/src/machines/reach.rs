@@ -12,6 +12,7 @@ use dfs_proto::{
     id::MinionId,
     minion::{Liveness, Registration},
     service::{Links, Reach, Status},
+    timing::PROBE_AWAITED,
     wire::{Address, DialError, Keyring, probe, within},
 };
 use dfs_trust::{IdentityId, Principal, Role};
@@ -134,9 +135,6 @@ const ADDRESSES_MAX: usize = 16;
 const AT_ONCE: usize = 128;
 /// Minions that dial the caller's.
 const PEERS_MAX: usize = 8;
-/// The deadline of such a dial, which takes up to 3 s.
-const PEER_TIMEOUT: Duration = Duration::from_secs(6);
-
 /// Defers the first registration of a minion that calls `from` another machine, until it is reached.
 pub(crate) async fn admit_joining(
     leader: &Leader,
@@ -252,7 +250,7 @@ async fn try_minions(leader: &Leader, caller: Option<IdentityId>, links: &mut Li
     let asked = Vec::from_iter(
         peers
             .iter()
-            .map(|(_, peer)| peer.probe(within(PEER_TIMEOUT), own.minion, own.addresses.clone())),
+            .map(|(_, peer)| peer.probe(within(PROBE_AWAITED), own.minion, own.addresses.clone())),
     );
     let answers = join_all(asked).await;
     for ((host, _), answer) in peers.iter().zip(answers) {

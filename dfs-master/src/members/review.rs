@@ -15,6 +15,7 @@ use dfs_meta::command::Act;
 use dfs_proto::{
     error::FsError,
     service::{MemberRecord, MemberState},
+    timing::REPLACEMENT_DELAY,
 };
 use dfs_trust::IdentityId;
 use std::{
@@ -29,8 +30,6 @@ use tokio::{
 
 /// The interval between two reviews.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// A learner replaces a voter after this much silence.
-const LOST_AFTER: Duration = Duration::from_secs(60);
 /// A leader with a hanging disk hands over only to disks that have been this many times faster.
 const FASTER: u32 = 4;
 /// A leader with a full disk hands over after this time, in which the others report theirs.
@@ -216,7 +215,7 @@ fn standings(
             {
                 Standing::Silent
             }
-            _ if now >= answered + LOST_AFTER => Standing::Lost,
+            _ if now >= answered + REPLACEMENT_DELAY => Standing::Lost,
             _ => Standing::Silent,
         }
     };

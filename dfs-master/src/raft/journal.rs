@@ -13,7 +13,10 @@ use super::{
 };
 use crate::metrics::Metrics;
 use dfs_host::threads::{self, Rest, Stepper};
-use dfs_proto::log::record::{Place, Vote};
+use dfs_proto::{
+    log::record::{Place, Vote},
+    timing::LOG_SYNC_WAIT,
+};
 use parking_lot::Mutex;
 use std::{
     io,
@@ -25,9 +28,6 @@ use tokio::{
     time::Instant,
 };
 
-/// The longest that an acknowledged entry waits until its sync begins. With the delay of a batch, a
-/// change is synced within 50 ms.
-const GROUP_WAIT: Duration = Duration::from_millis(30);
 /// Idle time before a mark is written, and between attempts to prepare a spare segment.
 const REST: Duration = Duration::from_secs(1);
 
@@ -36,7 +36,7 @@ pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// When entries that are written at once must be synced.
 pub(crate) enum Due {
-    /// Within [`GROUP_WAIT`].
+    /// Within [`LOG_SYNC_WAIT`].
     InTime,
     /// Immediately.
     Now,
@@ -100,7 +100,7 @@ struct State {
     covered: u64,
     /// An immediate sync was requested and has not begun.
     urgent: bool,
-    /// Entries must be synced within [`GROUP_WAIT`].
+    /// Entries must be synced within [`LOG_SYNC_WAIT`].
     dirty: bool,
     /// Nothing was appended since the last mark.
     marked: bool,
@@ -361,7 +361,7 @@ impl Shared {
         let ends = state.stopping || state.failed.is_some();
         let due = state.urgent || ends || (state.dirty && rested);
         if !due {
-            let rest = if state.dirty { GROUP_WAIT } else { REST };
+            let rest = if state.dirty { LOG_SYNC_WAIT } else { REST };
             if rested && !std::mem::replace(&mut state.marked, true) {
                 state.busy_since = Some(Instant::now());
                 drop(state);

@@ -31,6 +31,7 @@ use dfs_proto::{
     extent::FileRange,
     id::{InodeId, SessionId},
     session::acquire::{ACQUIRED_MAX, Acquired, Acquisition, Intent, REVALIDATED_MAX},
+    timing::RETAINED_CLOSE_AWAITED,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -38,8 +39,8 @@ use walk::{CONTENT_BYTES_MAX, Chosen, RESUME_AFTER};
 
 /// The fewest retained inodes that are worth a recall. Fewer are often files that programs have open.
 const RETAINED_MIN: usize = 8;
-/// The longest wait for other sessions to close their retained files, and the interval of its checks.
-const CLOSE_WAIT: Duration = Duration::from_millis(100);
+
+/// The interval of the checks for the closes of retained files.
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 /// The most entries of all listings in a reply, for each inode that the request asks for.
 const LISTED_PER_INODE: u64 = 4;
@@ -178,7 +179,7 @@ impl Leader {
         }
         if retained.len() >= RETAINED_MIN && request.intent == Intent::Change {
             self.sessions.ask_to_close(session, &retained);
-            let until = Instant::now() + CLOSE_WAIT;
+            let until = Instant::now() + RETAINED_CLOSE_AWAITED;
             while retained.len() >= RETAINED_MIN && Instant::now() < until {
                 sleep(CLOSE_POLL).await;
                 retained.retain(|inode| self.is_shared_file(session, *inode) == Ok(true));

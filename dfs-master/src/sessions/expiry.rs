@@ -20,13 +20,12 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     session::Event,
+    timing::DORMANT_MAX,
 };
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::timeout;
 
 const HOUR: Duration = Duration::from_secs(3600);
-/// The silence after which a dormant session ends. Only the time under a leader counts.
-const DORMANT_MAX: Duration = HOUR.saturating_mul(24);
 /// The same for a brief session, whose program has most likely been killed.
 const BRIEF_DORMANT_MAX: Duration = Duration::from_secs(300);
 

@@ -31,13 +31,11 @@ use dfs_proto::{
     id::{InodeId, SessionId},
     name::Name,
     session::{Event, Recall},
+    timing::TURN_AWAITED,
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-
-/// Maximum wait for earlier changes of the same names.
-const NAMES_WAIT: Duration = Duration::from_secs(60);
 
 /// A pending change's locked names and marked inodes.
 #[derive(Debug, Default)]
@@ -69,7 +67,7 @@ impl Sessions {
             .map(|&(parent, name)| (parent, name.clone()))
             .collect();
         let _pinned = self.share_directories(session, &names).await;
-        let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
+        let taken = timeout(TURN_AWAITED, self.take_names(&names)).await;
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
         })?;
@@ -155,7 +153,7 @@ impl Sessions {
         names.sort_unstable();
         names.dedup();
         let _pinned = self.share_directories(session, &names).await;
-        let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
+        let taken = timeout(TURN_AWAITED, self.take_names(&names)).await;
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
         })?;

@@ -21,14 +21,12 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     session::Event,
-    timing::BRIEF_LEASE,
+    timing::{BRIEF_LEASE, TURN_AWAITED},
     view::View,
 };
 use std::{pin::pin, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Maximum wait of a claim for earlier claims.
-const CLAIMS_WAIT: Duration = Duration::from_secs(60);
 /// Maximum attempts of a claim before the session must retry.
 const CLAIM_ROUNDS: u32 = 8;
 /// Maximum wait of a data read for a gap between writers.
@@ -302,7 +300,7 @@ impl Sessions {
         session: SessionId,
         inode: InodeId,
     ) -> Result<Logged<View>, FsError> {
-        match timeout(CLAIMS_WAIT, self.claim_queues.next(inode)).await {
+        match timeout(TURN_AWAITED, self.claim_queues.next(inode)).await {
             Ok(_turn) => self.claim_next(session, inode).await,
             Err(_) => Err(FsError::Unavailable(
                 "timed out waiting for earlier writers of the file".to_owned(),

@@ -25,6 +25,7 @@ use dfs_proto::{
     error::FsError,
     id::{BlockId, InodeId},
     service::EvictionCause,
+    timing::CONVERSION_AWAITED,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,9 +34,6 @@ use std::{
 
 /// The files in one command.
 const FILES_AT_ONCE: usize = 512;
-
-/// Writes wait this long for the space that conversions free, before any file is evicted.
-const CONVERSION_WAIT: Duration = Duration::from_secs(20);
 
 /// The survey and the eviction in progress.
 #[derive(Debug, Default)]
@@ -236,7 +234,7 @@ impl Evictor {
         if is_freeing && since.is_some() {
             note_advance(snapshots);
         }
-        if is_freeing && need.waited.is_none_or(|waited| waited < CONVERSION_WAIT)
+        if is_freeing && need.waited.is_none_or(|waited| waited < CONVERSION_AWAITED)
             || since > Some(began)
             || snapshots.scan(Reader::has_garbage_rows).await?
         {

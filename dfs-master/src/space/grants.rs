@@ -18,6 +18,7 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     session::{Scope, SpaceGrant},
+    timing::{CLOSE_AWAITED, COLLECTION_MAX},
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -28,8 +29,6 @@ const CREDIT_MIN: u64 = 1 << 20;
 const CREDIT_MAX: u64 = 256 << 20;
 /// A full cluster stays full until this much is free, so that it does not flap.
 const REOPEN_BYTES: u64 = 4 << 20;
-/// Garbage collection returns the space of replaced and deleted bytes within this time.
-const COLLECTION: Duration = Duration::from_secs(40);
 /// An unanswered recall is repeated after this time.
 const RECALL_AGAIN: Duration = Duration::from_secs(1);
 /// A writer that has not asked for this long no longer counts as waiting for space.
@@ -41,9 +40,6 @@ const REFILL_TERM: Duration = Duration::from_secs(600);
 
 /// A refill may end this far past the old size: an edited file is often a little longer.
 const REFILL_SLACK: u64 = 4096;
-/// A deleted file counts in its quota until its delayed close, which arrives within this time.
-const CLOSE_DELAY: Duration = Duration::from_millis(500);
-
 /// Granted bytes of one scope.
 #[derive(Clone, Debug)]
 pub struct Claim {
@@ -125,9 +121,9 @@ impl Refill {
     fn reserves(&self, now: Duration) -> bool {
         let earned = Duration::from_micros(self.stored_before.saturating_sub(self.missing.bytes));
         let term = if self.short {
-            COLLECTION
+            COLLECTION_MAX
         } else {
-            COLLECTION.min(IDLE + earned)
+            COLLECTION_MAX.min(IDLE + earned)
         };
         now < self.asked + IDLE && now < self.truncated + term
     }
@@ -216,7 +212,7 @@ impl Grants {
                 self.full = true;
                 return Err(refusal);
             }
-            self.garbage_until = now + COLLECTION;
+            self.garbage_until = now + COLLECTION_MAX;
         }
         self.claim(demand, demand.bytes, demand.growth);
         Ok(SpaceGrant::WriteThrough(demand.scope))
@@ -274,8 +270,8 @@ impl Grants {
     fn closing(&mut self, session: SessionId, now: Duration) -> u64 {
         let holder = self.holders.entry(session).or_default();
         let (bytes, at) = holder.deleted;
-        if now < at + CLOSE_DELAY && now >= holder.closing_until + CLOSE_DELAY {
-            holder.closing_until = at + CLOSE_DELAY;
+        if now < at + CLOSE_AWAITED && now >= holder.closing_until + CLOSE_AWAITED {
+            holder.closing_until = at + CLOSE_AWAITED;
         }
         if now < holder.closing_until { bytes } else { 0 }
     }
@@ -296,7 +292,7 @@ impl Grants {
             }
         }
         let deleted = self.holders.get(&demand.session).map(|h| h.deleted);
-        let deleted = deleted.filter(|(_, at)| now < *at + COLLECTION);
+        let deleted = deleted.filter(|(_, at)| now < *at + COLLECTION_MAX);
         match demand.growth <= deleted.map_or(0, |(bytes, _)| bytes) {
             true => Tier::Overwrite,
             false => Tier::Growth,
@@ -414,7 +410,7 @@ impl Grants {
         };
         self.refills.insert(inode, refill);
         self.shortage.note_freed(now);
-        self.garbage_until = now + COLLECTION;
+        self.garbage_until = now + COLLECTION_MAX;
     }
 
     /// Records that a session deleted a file of `bytes`.
@@ -422,10 +418,10 @@ impl Grants {
         self.refills.remove(&inode);
         if bytes > 0 {
             let (sum, at) = &mut self.holders.entry(session).or_default().deleted;
-            let recent = if now < *at + COLLECTION { *sum } else { 0 };
+            let recent = if now < *at + COLLECTION_MAX { *sum } else { 0 };
             (*sum, *at) = (recent.saturating_add(bytes), now);
             self.shortage.note_freed(now);
-            self.garbage_until = now + COLLECTION;
+            self.garbage_until = now + COLLECTION_MAX;
         }
     }
 

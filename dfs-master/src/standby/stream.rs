@@ -20,6 +20,7 @@ use dfs_proto::{
         StreamSpot, record::Spot,
     },
     payload::Payload,
+    timing::STANDBY_WAIT,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -252,9 +253,6 @@ async fn begin_image(
         .begin(number, None, rows, oldest, standby.now())
 }
 
-/// The wait for a standby copy, after which the alarm replaces it.
-const COVER_TIMEOUT: Duration = Duration::from_secs(2);
-
 impl StandbyState {
     /// The last index that a standby copy has, or `u64::MAX` if none is expected.
     fn covered(&self) -> u64 {
@@ -287,7 +285,7 @@ impl StandbyState {
             }
         };
         // The state decides below, because a copy may also have ceased to be expected.
-        let _ = timeout(COVER_TIMEOUT, waiting).await;
+        let _ = timeout(STANDBY_WAIT, waiting).await;
         let covered = self.covered();
         if covered < index {
             let mut uncovered = self.uncovered.lock();

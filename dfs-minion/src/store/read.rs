@@ -7,14 +7,13 @@
 use super::load::Work;
 use crate::store::{
     block::{Block, Phase},
-    catalog::{Buffers, POOLED_BYTES, Store, on_drive},
+    catalog::{POOLED_BYTES, Store, on_drive},
     load::REQUEST_TERM,
     opened::Opened,
     recover, speed,
 };
 use bytes::Bytes;
 use dfs_host::{
-    buffers::BufferPool,
     disk::{DiskFile, is_broken, is_scarce},
     loan::Loan,
 };
@@ -25,12 +24,12 @@ use dfs_proto::{
     id::{BlockId, FilesystemId},
     payload::Gathered,
     service::BlockBytes,
+    timing::LOAN_TERM,
 };
 use futures::future::OptionFuture;
 use std::{
     io,
     sync::{Arc, atomic::Ordering},
-    time::Duration,
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -315,9 +314,6 @@ impl Block {
         Ok(state.length)
     }
 }
-
-/// A client reads a borrowed file unseen for this long, and then asks again.
-const LOAN_TERM: Duration = Duration::from_secs(5);
 
 impl Store {
     /// Returns the block's file with its current pieces, unless the replica is absent or damaged.

@@ -1,13 +1,14 @@
 //! Minion RPCs for `dfs check`, with a concurrency limit per minion and backoff from unresponsive
 //! minions.
 
-use super::{judge::Seen, permit::Permit};
+use super::{asker::Permit, judge::Seen};
 use crate::{args, shared::keyring::keyring};
 use dfs_proto::{
     block::ReplicaState,
     error::BlockError,
     id::{BlockId, MinionId},
     service::{HELD_PER_ANSWER_MAX, Look, MinionClient, Status},
+    timing::LONG_CALL,
     wire::{Address, Pool, PoolSettings, within},
 };
 use std::{
@@ -20,8 +21,6 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// Long, because an inspection queues behind the minion's other background work.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(550);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of liveness probes during an inspection.
 const ALIVE_EVERY: Duration = Duration::from_secs(5);
@@ -131,7 +130,7 @@ impl<'a> Minions<'a> {
         };
         let asked = one
             .permit
-            .present(|capability| client.look(within(LOOK_TIMEOUT), capability, block, look));
+            .present(|capability| client.look(within(LONG_CALL), capability, block, look));
         let answer = tokio::select! {
             answer = asked => answer,
             () = self.falls_silent(minion) => return Seen::Unseen,

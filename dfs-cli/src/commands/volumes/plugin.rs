@@ -13,7 +13,10 @@ use super::{
     uses::{self, Pending},
 };
 use dfs_host::{folder, paths, task, volume};
-use dfs_proto::volume::{Force, Standing, Tenure, VolumeCall};
+use dfs_proto::{
+    timing::OUTAGE_AFTER,
+    volume::{Force, Standing, Tenure, VolumeCall},
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,9 +36,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-
-/// A cluster that is silent for this long counts as away. It outlasts a failover and the lease of a dead machine.
-const PATIENCE: Duration = Duration::from_secs(15);
 
 /// The pause between two listings of the volumes.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -187,7 +187,7 @@ impl Plugin {
         let is_away = || {
             self.asked
                 .lock()
-                .is_some_and(|since| since.elapsed() >= PATIENCE)
+                .is_some_and(|since| since.elapsed() >= OUTAGE_AFTER)
         };
         let away = async {
             while !is_away() {

@@ -10,16 +10,13 @@ use crate::{
         state::{Buffered, Mapping},
     },
 };
+use dfs_proto::timing::RECALL_COMMIT_WAIT;
 use futures::StreamExt;
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
-
-/// Maximum time without commit progress in a recall. Other clients then stop waiting, and the data
-/// becomes a late change.
-const COMMIT_WAIT: Duration = Duration::from_secs(10);
 
 /// The same while the master refuses new blocks. It covers a few attempts to get one.
 const STARVED_WAIT: Duration = Duration::from_secs(3);
@@ -155,7 +152,7 @@ impl File {
                 biased;
                 // The traffic of other files is no progress then.
                 () = self.until_starved(STARVED_WAIT) => {}
-                () = Progress::until_stalled(&self.core, || self.unsent(), || COMMIT_WAIT) => {}
+                () = Progress::until_stalled(&self.core, || self.unsent(), || RECALL_COMMIT_WAIT) => {}
             }
         };
         tokio::select! {
@@ -219,7 +216,7 @@ impl File {
                     self.state.lock().pages.answer_all();
                     self.progress.notify_waiters();
                 }
-                if progress.stalled_for(self.writes()) > COMMIT_WAIT && gives_up() {
+                if progress.stalled_for(self.writes()) > RECALL_COMMIT_WAIT && gives_up() {
                     return false;
                 }
             }

@@ -5,15 +5,12 @@ use crate::{
     file::{File, send::lacks_space},
     write::Charge,
 };
-use dfs_proto::{error::FsError, extent::FileRange, session::SpaceGrant};
+use dfs_proto::{error::FsError, extent::FileRange, session::SpaceGrant, timing::SPACE_AWAITED};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The first and the longest pause while the master waits for space to come back.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
-
-/// The longest that a write waits for space to come back, while no eviction advances.
-const RETURN_WAIT: Duration = Duration::from_secs(60);
 
 /// The longest that pages of a mapping wait for a grant. A lease recall may be waiting for them.
 const MAPPED_WAIT: Duration = Duration::from_millis(200);
@@ -28,7 +25,7 @@ impl Wait {
     /// Records a refusal, and returns whether the write fails with it.
     fn is_over(&mut self, why: &FsError, now: Instant) -> bool {
         self.0.take_if(|_| *why == SpaceGrant::evicting());
-        now >= *self.0.get_or_insert(now) + RETURN_WAIT
+        now >= *self.0.get_or_insert(now) + SPACE_AWAITED
     }
 }
 

@@ -8,9 +8,10 @@ use super::shared::{Adapter, asked, done};
 use crate::{metrics::Verb, requests::retries, top};
 use dfs_client::{Dfs, Error};
 use dfs_host::procfs;
+use dfs_proto::timing::FAILOVER_AWAITED;
 use fuser::{Errno, FileHandle, INodeNo, OpenFlags, ReplyEmpty, ReplyIoctl};
 use futures::future::BoxFuture;
-use std::{path::Path, time::Duration};
+use std::path::Path;
 use tokio::time::timeout;
 
 impl Adapter {
@@ -59,9 +60,6 @@ impl Adapter {
     }
 }
 
-/// The wait of syncfs(2), which outlasts a failover. Each sync(2) of the machine sends the same request.
-const SYNCFS_WAIT: Duration = Duration::from_secs(20);
-
 pub(super) type Syncing = BoxFuture<'static, Result<(), Error>>;
 
 impl Adapter {
@@ -82,10 +80,10 @@ impl Adapter {
         }
         let dfs = self.dfs.clone();
         let work = async move {
-            let synced = timeout(SYNCFS_WAIT, dfs.sync_all_unheeded()).await;
+            let synced = timeout(FAILOVER_AWAITED, dfs.sync_all_unheeded()).await;
             synced.map_err(|_| Error::TimedOut {
                 waited_for: "a sync of the mount".to_owned(),
-                after: SYNCFS_WAIT,
+                after: FAILOVER_AWAITED,
             })?
         };
         self.answers

@@ -13,6 +13,7 @@ use dfs_proto::{
     error::FsError,
     id::SessionId,
     service::{Master, MasterRequest, MasterResponse, Rights},
+    timing::EXPIRY_MARGIN,
 };
 use dfs_trust::{IdentityId, Role};
 use std::{io, time::Duration};
@@ -25,9 +26,6 @@ const LOCAL: IdentityId = IdentityId(0);
 
 /// Maximum sessions of one identity. Their descriptions take about 600 KiB of a status.
 const SESSIONS_MAX: usize = 1024;
-
-/// A session's leases have surely expired this long after their term, so that it may be ended (L1).
-const SILENCE_MARGIN: Duration = Duration::from_secs(2);
 
 impl Serve for Guarded<MasterService> {
     type Req = MasterRequest;
@@ -119,7 +117,7 @@ impl Guard {
         };
         if silences.len() >= SESSIONS_MAX {
             let longest = silences.into_iter().max();
-            let silence_min = self.leader.timing().lease + SILENCE_MARGIN;
+            let silence_min = self.leader.timing().lease + EXPIRY_MARGIN;
             let Some((_, session)) = longest.filter(|(silence, _)| *silence >= silence_min) else {
                 return Err(FsError::Unavailable(format!(
                     "identity {identity} has {SESSIONS_MAX} active sessions; end one, or join again \

@@ -4,17 +4,16 @@
 
 use super::table::{Compaction, Job, Jobs, Stage, State};
 use dfs_meta::reader::Stretch;
-use dfs_proto::id::{BlockId, MinionId};
+use dfs_proto::{
+    id::{BlockId, MinionId},
+    timing::COMPACTION_SETTLES,
+};
 use std::time::Duration;
 
 /// Cooldown for a block whose compaction failed.
 const COOLDOWN: Duration = Duration::from_secs(300);
 /// Maximum cooldown entries. Beyond that, the oldest entry is evicted.
 const COOLDOWNS_MAX: usize = 1024;
-
-/// A block of an ended gather frees nothing more once no minion has had work on it for this long.
-/// The time covers the grace periods before an order, and the heartbeats after it.
-const RETURN_PAUSE: Duration = Duration::from_secs(30);
 
 impl Jobs {
     /// Whether the block is the target of a compaction.
@@ -71,7 +70,7 @@ impl Jobs {
             if is_compacting || live.iter().any(|one| self.orders.waits(*one, *block)) {
                 *worked = now;
             }
-            now < *worked + RETURN_PAUSE
+            now < *worked + COMPACTION_SETTLES
         });
         self.returning = returning;
     }
@@ -227,7 +226,7 @@ mod tests {
         jobs.orders.issue(BY, OLD, Task::Drop { placement: 0 });
         jobs.review_returning(&[BY], 2 * hour);
         assert!(jobs.borrows_space());
-        jobs.review_returning(&[], 2 * hour + RETURN_PAUSE);
+        jobs.review_returning(&[], 2 * hour + COMPACTION_SETTLES);
         assert!(!jobs.borrows_space());
     }
 

@@ -17,6 +17,7 @@ use dfs_proto::{
     error::{BlockError, FsError},
     id::{BlockId, MinionId},
     service::{GAPS_PER_QUESTION_MAX, MinionClient},
+    timing::LONG_CALL,
     view::Layout,
     wire::{Pool, PoolSettings, within},
 };
@@ -30,8 +31,6 @@ use tokio::time::sleep;
 /// The sizes of the tested ranges: a whole read, and then a page of each read that has failed everywhere.
 /// Two replicas that are damaged in different pages still yield all bytes.
 const GRAINS: [u32; 2] = [1 << 20, 4096];
-/// The deadline of a question to a minion that stays alive: about the longest that the wire allows.
-const ANSWER_MAX: Duration = Duration::from_secs(550);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause before a live minion that did not answer is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -246,7 +245,7 @@ impl Examiner<'_> {
             let client = self.links.control_of(minion, &addresses).await.ok()?;
             let mut gaps = Vec::new();
             for some in ranges.chunks(GAPS_PER_QUESTION_MAX) {
-                let lacks = client.gaps(within(ANSWER_MAX), block, some.to_vec(), reads);
+                let lacks = client.gaps(within(LONG_CALL), block, some.to_vec(), reads);
                 let lacks = match lacks.await.ok()? {
                     Err(BlockError::NotHere(_)) => return Some((Reply::Nothing, ranges.to_vec())),
                     lacks => lacks.ok().filter(|lacks| lacks.len() == some.len())?,

@@ -6,14 +6,12 @@
 
 use crate::{
     bounded,
+    timing::CALL_MAX,
     wire::deadline::{time_left, within},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::time::Duration;
 use tarpc::{ClientMessage, Request, Response, ServerError};
-
-/// The upper bound on any request's timeout.
-const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// A message that can be sent.
 pub trait Outgoing {
@@ -66,8 +64,7 @@ impl<T: Serialize> Outgoing for ClientMessage<T> {
     fn put<S: serde::Serializer>(&self, how: S) -> Result<S::Ok, S::Error> {
         match self {
             ClientMessage::Request(request) => {
-                let left =
-                    time_left(&request.context).min(TIMEOUT_MAX) + Duration::from_micros(999);
+                let left = time_left(&request.context).min(CALL_MAX) + Duration::from_micros(999);
                 ClientOut::Request {
                     id: request.id,
                     timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
@@ -96,7 +93,7 @@ impl<T: DeserializeOwned> Incoming for ClientMessage<T> {
                 timeout_ms,
                 message,
             } => ClientMessage::Request(Request {
-                context: within(Duration::from_millis(timeout_ms.into()).min(TIMEOUT_MAX)),
+                context: within(Duration::from_millis(timeout_ms.into()).min(CALL_MAX)),
                 id,
                 message,
             }),

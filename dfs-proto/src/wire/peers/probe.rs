@@ -4,6 +4,7 @@ use super::{peer::PoolSettings, pool::Pool};
 use crate::{
     id::{FilesystemId, MinionId},
     service::MinionClient,
+    timing::LINK_SILENCE,
     wire::{dial_error::DialError, keyring::Keyring},
 };
 use crate::{
@@ -12,9 +13,6 @@ use crate::{
 };
 use std::sync::Arc;
 use std::time::Duration;
-
-/// As long as a writer waits for a link.
-const PROBE_WAIT: Duration = Duration::from_secs(3);
 
 /// Opens a new link to a minion, with a writer's choice of address, timeout and identity check.
 pub async fn probe(
@@ -30,7 +28,7 @@ pub async fn probe(
     let pool = Pool::new(PoolSettings {
         filesystem: Arc::new(move || filesystem),
         keyring: keyring.clone(),
-        dial_wait: PROBE_WAIT,
+        dial_wait: LINK_SILENCE,
         ..PoolSettings::default()
     });
     pool.control_of(minion, &addresses).await
