@@ -194,6 +194,54 @@ pub struct SetAttr {
     pub kill_privileges: bool,
 }
 
+impl SetAttr {
+    /// Whether the request clears the set-id bits. chown(2) does that for every caller. On a directory
+    /// they mean something else.
+    pub fn kills_privileges(&self, kind: FileKind) -> bool {
+        kind != FileKind::Directory && (self.kill_privileges || self.uid.or(self.gid).is_some())
+    }
+
+    /// Sets the owner, the mode and the times. The caller has advanced the change time, and applies the size.
+    pub fn apply(&self, attr: &mut Attr) {
+        if self.kills_privileges(attr.kind) {
+            attr.mode = without_privileges(attr.mode);
+        }
+        attr.uid = self.uid.unwrap_or(attr.uid);
+        attr.gid = self.gid.unwrap_or(attr.gid);
+        attr.mode = self.mode.map_or(attr.mode, |mode| mode & MODE_MASK);
+        let moment = |time: SetTime| match time {
+            SetTime::Now => attr.ctime,
+            SetTime::At(moment) => moment,
+        };
+        attr.atime = self.atime.map_or(attr.atime, moment);
+        attr.mtime = self.mtime.map_or(attr.mtime, moment);
+    }
+}
+
+/// The mode and the group of a new inode, given the wanted ones and its directory's.
+///
+/// A set-group-id directory passes on its group, and that bit to subdirectories. A symbolic link gets all
+/// permissions, which are never checked.
+pub fn inherited(
+    kind: FileKind,
+    (mode, gid): (u16, u32),
+    (above, above_gid): (u16, u32),
+) -> (u16, u32) {
+    let mode = match kind {
+        FileKind::Symlink => 0o777,
+        FileKind::Directory => (mode & MODE_MASK) | (above & SET_GROUP),
+        _ => mode & MODE_MASK,
+    };
+    (
+        mode,
+        if above & SET_GROUP == 0 {
+            gid
+        } else {
+            above_gid
+        },
+    )
+}
+
 /// The namespaces of extended attributes whose permissions the kernel checks, apart from the two ACLs.
 const XATTR_NAMESPACES: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 

@@ -4,9 +4,7 @@
 //! would refuse the change, or would need more than these attributes.
 
 use dfs_proto::{
-    attr::{
-        Acls, Attr, FileKind, LINKS_MAX, MODE_MASK, SET_GROUP, SetAttr, SetTime, without_privileges,
-    },
+    attr::{Acls, Attr, FileKind, LINKS_MAX, SetAttr, inherited, without_privileges},
     change::{Caller, Changed, Make},
     id::InodeId,
     name::TARGET_BYTES_MAX,
@@ -42,22 +40,22 @@ pub(crate) fn make(
     (what, mode, caller): (&Make, u16, Caller),
     time: Timestamp,
 ) -> Option<Changed> {
-    let mode = mode & MODE_MASK & !(caller.umask & PERMISSIONS);
-    let inherited = parent.mode & SET_GROUP;
-    let (kind, mode, size) = match what {
+    let (kind, size) = match what {
         _ if parent.acls.default => return None,
-        Make::File { open: true } => (FileKind::File, mode, 0),
+        Make::File { open: true } => (FileKind::File, 0),
         Make::Directory => {
             add_link(&mut parent)?;
-            (FileKind::Directory, mode | inherited, 0)
+            (FileKind::Directory, 0)
         }
         Make::Symlink(target)
             if (1..=TARGET_BYTES_MAX).contains(&target.len()) && !target.contains(&0) =>
         {
-            (FileKind::Symlink, PERMISSIONS, target.len() as u64)
+            (FileKind::Symlink, target.len() as u64)
         }
         _ => return None,
     };
+    let wanted = (mode & !(caller.umask & PERMISSIONS), caller.gid);
+    let (mode, gid) = inherited(kind, wanted, (parent.mode, parent.gid));
     add_entry(&mut parent)?;
     modify(&mut parent, time);
     let attr = Attr {
@@ -65,11 +63,7 @@ pub(crate) fn make(
         kind,
         mode,
         uid: caller.uid,
-        gid: if inherited == 0 {
-            caller.gid
-        } else {
-            parent.gid
-        },
+        gid,
         links: 1 + u32::from(kind == FileKind::Directory),
         size,
         stored: size,
@@ -168,22 +162,8 @@ pub(super) fn setattr(mut attr: Attr, set: &SetAttr, time: Timestamp) -> Option<
     if set.size.is_some() || attr.xattrs > 0 {
         return None;
     }
-    let kills = set.kill_privileges || set.uid.or(set.gid).is_some();
-    if kills && attr.kind != FileKind::Directory {
-        attr.mode = without_privileges(attr.mode);
-    }
-    attr.uid = set.uid.unwrap_or(attr.uid);
-    attr.gid = set.gid.unwrap_or(attr.gid);
-    attr.mode = set.mode.map_or(attr.mode, |mode| mode & MODE_MASK);
     touch(&mut attr, time);
-    let moment = |set: SetTime| match set {
-        SetTime::Now => attr.ctime,
-        SetTime::At(moment) => moment,
-    };
-    (attr.atime, attr.mtime) = (
-        set.atime.map_or(attr.atime, moment),
-        set.mtime.map_or(attr.mtime, moment),
-    );
+    set.apply(&mut attr);
     Some(Changed::Attr(attr))
 }
 

@@ -2,7 +2,7 @@
 
 use super::entry::{Entry, Unsent};
 use dfs_proto::{
-    attr::{Attr, FileKind, MODE_MASK, SetTime, without_privileges},
+    attr::{Attr, FileKind, without_privileges},
     change::{Change, CommitBytes, Make},
     id::InodeId,
     name::Name,
@@ -203,19 +203,8 @@ impl Unsent {
                     }
                 }
                 Change::SetAttr { set, .. } => {
-                    let kills = set.kill_privileges || set.uid.or(set.gid).is_some();
-                    if kills && attr.kind != FileKind::Directory {
-                        attr.mode = without_privileges(attr.mode);
-                    }
                     attr.ctime = attr.ctime.max(time);
-                    attr.mode = set.mode.map_or(attr.mode, |mode| mode & MODE_MASK);
-                    attr.uid = set.uid.unwrap_or(attr.uid);
-                    attr.gid = set.gid.unwrap_or(attr.gid);
-                    attr.mtime = match set.mtime {
-                        Some(SetTime::At(moment)) => moment,
-                        Some(SetTime::Now) => attr.ctime,
-                        None => attr.mtime,
-                    };
+                    set.apply(attr);
                 }
                 _ => {
                     attr.ctime = attr.ctime.max(time);

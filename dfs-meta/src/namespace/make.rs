@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use dfs_proto::{
-    attr::{Attr, FileKind, MODE_MASK, SET_GROUP},
+    attr::{Attr, FileKind, inherited},
     change::{Caller, Changed, Make},
     error::FsError,
     id::{InodeId, SessionId},
@@ -99,12 +99,9 @@ fn insert(
         )));
     }
     let (kind, rdev) = kind_of(request.what);
-    let mut row = InodeRow::new(
-        kind,
-        mode_of(kind, &request, above),
-        owner(&request, above),
-        now,
-    );
+    let Caller { uid, gid, .. } = request.caller;
+    let (mode, gid) = inherited(kind, (request.mode, gid), (above.mode, above.gid));
+    let mut row = InodeRow::new(kind, mode, (uid, gid), now);
     acl::inherit(txn, (parent, above), inode, &mut row, request.caller)?;
     row.rdev = rdev;
     row.quota = above.quota;
@@ -164,24 +161,5 @@ fn kind_of(what: &Make) -> (FileKind, u32) {
         Make::Socket => (FileKind::Socket, 0),
         Make::CharDevice(rdev) => (FileKind::CharDevice, *rdev),
         Make::BlockDevice(rdev) => (FileKind::BlockDevice, *rdev),
-    }
-}
-
-/// The new inode's uid and gid. A set-group-id directory overrides the caller's group.
-fn owner(request: &Request<'_>, above: &InodeRow) -> (u32, u32) {
-    let gid = match above.mode & SET_GROUP {
-        0 => request.caller.gid,
-        _ => above.gid,
-    };
-    (request.caller.uid, gid)
-}
-
-/// The new inode's mode. Subdirectories inherit set-group-id. Symlinks get all permission bits,
-/// which are never checked.
-fn mode_of(kind: FileKind, request: &Request<'_>, above: &InodeRow) -> u16 {
-    match kind {
-        FileKind::Symlink => 0o777,
-        FileKind::Directory => (request.mode & MODE_MASK) | (above.mode & SET_GROUP),
-        _ => request.mode & MODE_MASK,
     }
 }

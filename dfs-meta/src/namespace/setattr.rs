@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use dfs_proto::{
-    attr::{Attr, MODE_MASK, SetAttr, SetTime},
+    attr::{Attr, SetAttr},
     change::Access,
     error::FsError,
     id::InodeId,
@@ -28,26 +28,18 @@ pub fn setattr(
     if let Some(size) = set.size {
         truncate::truncate(txn, now, inode, &mut row, size)?;
     }
-    let new_owner = set.uid.is_some() || set.gid.is_some();
-    // chown(2) clears the set-id bits for every caller. On a directory they mean something else.
-    let kill = !row.is_directory() && (set.kill_privileges || new_owner);
+    let kill = set.kills_privileges(row.kind);
     if kill || set.size.is_some() {
         truncate::drop_privileges(txn, inode, &mut row, kill)?;
     }
-    row.uid = set.uid.unwrap_or(row.uid);
-    row.gid = set.gid.unwrap_or(row.gid);
-    if let Some(mode) = set.mode {
-        row.mode = mode & MODE_MASK;
+    row.touch(txn.moment(now));
+    let mut attr = row.attr(inode);
+    set.apply(&mut attr);
+    (row.uid, row.gid, row.mode) = (attr.uid, attr.gid, attr.mode);
+    (row.atime, row.mtime) = (attr.atime, attr.mtime);
+    if set.mode.is_some() {
         acl::chmod(txn, inode, &mut row)?;
     }
-    row.touch(txn.moment(now));
-    let moment = |time: SetTime| match time {
-        SetTime::Now => row.ctime,
-        SetTime::At(moment) => moment,
-    };
-    let (atime, mtime) = (set.atime.map(moment), set.mtime.map(moment));
-    row.atime = atime.unwrap_or(row.atime);
-    row.mtime = mtime.unwrap_or(row.mtime);
     txn.put(inode, &row);
     Ok(row.attr(inode))
 }
