@@ -15,20 +15,27 @@ pub mod folder;
 pub mod journal;
 pub mod limits;
 pub mod loan;
+#[cfg(feature = "programs")]
 pub mod logs;
+#[cfg(feature = "programs")]
 pub mod monitor;
+#[cfg(feature = "programs")]
 pub mod notify;
 pub mod paging;
 pub mod procfs;
+#[cfg(feature = "programs")]
 pub mod progress;
 pub mod report;
 pub mod runtime;
 pub mod settings;
+#[cfg(feature = "programs")]
 pub mod signals;
 pub mod task;
 pub mod threads;
 pub mod times;
+#[cfg(feature = "programs")]
 pub mod version;
+#[cfg(feature = "programs")]
 pub mod volume;
 
 pub use settings::{identity, paths};

@@ -205,7 +205,7 @@ mod tests {
             fs::write(&path, "text").unwrap();
             drop(writer);
             while read(&process, file).is_none() {
-                std::thread::yield_now();
+                thread::yield_now();
             }
         }
     }

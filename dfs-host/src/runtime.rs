@@ -1,19 +1,22 @@
 //! Runs a daemon on a tokio runtime.
 
-use crate::{limits, logs, settings};
 use nix::{
     sched::{sched_getaffinity, sched_setaffinity},
     unistd::Pid,
 };
-use std::{fmt::Display, io, process::ExitCode, thread};
+use std::{io, thread};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Runs a daemon to its end, logs its error and returns the exit code. See [`runtime`] for `threads`.
-pub fn run<E: Display>(
+#[cfg(feature = "programs")]
+pub fn run<E: std::fmt::Display>(
     threads: Option<u16>,
     daemon: impl Future<Output = Result<(), E>>,
     is_of_settings: fn(&E) -> bool,
-) -> ExitCode {
+) -> std::process::ExitCode {
+    use crate::{limits, logs, settings};
+    use std::process::ExitCode;
+
     limits::open_files();
     let failed = |error: &io::Error| tracing::error!("cannot start threads: {error}");
     let Ok(runtime) = runtime(threads).inspect_err(failed) else {

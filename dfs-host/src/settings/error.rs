@@ -31,6 +31,7 @@ impl fmt::Display for Origin {
 pub enum SettingsError {
     /// The command line is wrong, or asks for help.
     #[error(transparent)]
+    #[cfg(feature = "programs")]
     CommandLine(#[from] clap::Error),
     /// The file is missing or unreadable.
     #[error("cannot read the settings in {}: {source}; name another file with --config", .path.display())]
@@ -70,6 +71,7 @@ impl SettingsError {
     /// Prints the error and ends the process: 0 after help and version, else [`WRONG`].
     pub fn exit(&self) -> ! {
         match self {
+            #[cfg(feature = "programs")]
             SettingsError::CommandLine(error) => error.exit(),
             other => {
                 eprintln!("error: {}", other.to_string().trim_end());

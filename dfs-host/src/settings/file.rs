@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn an_endless_file_is_refused() {
-        let error = super::read("/dev/zero".as_ref()).unwrap_err();
+        let error = read("/dev/zero".as_ref()).unwrap_err();
         assert!(error.to_string().contains("more than 256 KiB"), "{error}");
     }
 

@@ -3,17 +3,21 @@
 mod error;
 mod file;
 pub mod identity;
+#[cfg(feature = "programs")]
 mod load;
 pub mod paths;
+#[cfg(feature = "programs")]
 mod report;
 mod units;
 mod values;
 
 pub use error::{SettingsError, WRONG};
 pub use file::{SettingsFile, read_text};
+#[cfg(feature = "programs")]
 pub use load::{
     AS_OPTIONS, Pinned, in_option, load, load_pinned, try_load, try_load_text, with_variables,
 };
+#[cfg(feature = "programs")]
 pub use report::{Finding, Warnings};
 pub use units::{
     UnitError, mistaken_for_bits, mistaken_for_months, parse_bytes, parse_duration, parse_rate,
