@@ -4,7 +4,7 @@ use super::{
     merge::Conflicts,
     send::is_quota,
     state::{
-        Batch, Buffered, Committed, File, Stage, State,
+        Buffered, File, Stage, State,
         commits::{Next, Proposal},
     },
 };
@@ -220,34 +220,15 @@ impl File {
         let mut reported = state.committed.attr.clone();
         state.buffer.overlay(&mut reported);
         let base = state.committed.attr.data_version;
-        let mut done = state.buffer.pop_committed(proposal.upto);
-        state.note_sent();
-        if source.stamp.is_none() && done.iter().any(|batch| !batch.pages.is_empty()) {
-            state.unawaited = Some(source.index);
-        }
-        if state.committed.is_next(attr) && !proposal.exceeds(attr.size) {
-            proposal.apply(&mut state.committed, &done);
-            state.origins.confirmed_at = self.core.now();
-        } else if attr.data_version > base {
-            // Another client also changed the file.
-            state.committed.doubt();
-        }
-        state
-            .durability
-            .add_unsynced(done.iter().flat_map(Batch::unsynced));
+        let now = self.core.now();
+        let mut done = state.accept(proposal, attr, source, now);
         if !state.session.ended.is_cancelled() {
             // Sealed blocks are synced, and the master knows that.
             state.durability.prune(|block| self.core.blocks.has(block));
         }
-        match source.deferred {
-            0 => state.committed.update(attr, source.index),
-            number => (state.committed.attr, state.committed.deferred) = (attr.clone(), number),
-        }
-        state.base.stamp.committing = None;
         self.set_base(&mut state);
         // A recall may end now, and a repeated write would then replace another client's.
         done.iter_mut().for_each(|batch| batch.records.clear());
-        let now = self.core.now();
         self.core.attrs.learn_own(attr, base, source, now);
         drop(state);
         if (reported.mtime, reported.ctime, reported.mode) != (attr.mtime, attr.ctime, attr.mode) {

@@ -15,6 +15,7 @@ use dfs_host::{board::Board, clock::Clock, journal::Journal};
 use dfs_proto::{
     id::InodeId,
     session::{BadReplica, Recall},
+    time::Timestamp,
     wire::Keyring,
 };
 use futures::future::BoxFuture;
@@ -232,6 +233,11 @@ impl Core {
     /// Monotonic time.
     pub(crate) fn now(&self) -> Duration {
         self.clock.monotonic()
+    }
+
+    /// The master's time, and this client's monotonic one.
+    pub(crate) fn times(&self) -> (Timestamp, Duration) {
+        (self.master.now(), self.now())
     }
 
     /// Reserves dirty-byte budget without waiting; returns whether it succeeded.

@@ -5,7 +5,7 @@
 
 use super::{
     core::Core,
-    state::{Buffered, File, Mapping, State},
+    state::{File, Mapping, State},
 };
 use crate::{error::Error, write::Charge};
 use dfs_host::task;
@@ -54,18 +54,11 @@ impl File {
     fn note_write(self: &Arc<Self>, state: &mut State, range: FileRange, kind: Put) {
         state.has_accepted =
             kind != Put::WriteThrough || state.has_accepted && !state.buffer.is_empty();
-        if kind != Put::Pages {
-            state.buffered = Buffered::Claimed;
-            state.buffer.note_claimed(range);
-            state.pages.note_buffered(range);
-        } else {
-            if state.buffer.is_empty() {
-                state.buffered = Buffered::Pages;
-                self.confirm_soon(state, range);
-            }
-            state.buffer.note_pages(range, &state.origins);
+        let is_first_page = kind == Put::Pages && state.buffer.is_empty();
+        state.note_write(range, kind == Put::Pages);
+        if is_first_page {
+            self.confirm_soon(state, range);
         }
-        state.origins.renew(range);
     }
 
     /// Whether bytes cannot enter the buffer now. A write needs the lease, and no earlier one in the backlog.

@@ -141,7 +141,7 @@ impl File {
         let was_collected = std::mem::take(&mut state.is_collected);
         state.lease.end();
         (state.committed.index, state.committed.stale) = (0, true);
-        state.learn(view, index, &self.core);
+        state.learn(view, index, self.core.times());
         let in_log = state.committed.content.is_in_log();
         state.durability.note_fetched(index, in_log);
         (state.session, state.round, state.base.stamp.committing) = (session, round, None);

@@ -5,7 +5,6 @@ use super::state::{
     content::{Unplanned, plan_of},
 };
 use crate::{
-    cache::Extents,
     error::Error,
     link::{Reply, Wait, ask},
     read::{
@@ -15,10 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use dfs_host::task;
-use dfs_proto::{
-    extent::{Extent, FileRange},
-    id::BlockId,
-};
+use dfs_proto::{extent::FileRange, id::BlockId};
 use futures::future::try_join_all;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};

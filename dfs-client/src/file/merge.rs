@@ -1,25 +1,20 @@
-//! Prevents a mapped page from erasing the bytes that another client has written to it.
-//!
-//! The kernel writes back whole pages, and no lease covers them. Their commit is therefore conditional on
-//! the data version. After a refusal, the client compares the extents under each page with those of its
-//! origin (see `state/origins`). Where they differ, it fetches both contents, takes the file's present bytes
-//! wherever the program has changed nothing, and commits again. Without the origin, the stores fail.
+//! Fetches the layouts and bytes with which `state/merges` merges mapped pages, and sends the result.
 
 use super::{
     load::fetch_all,
     state::{
-        ALL, Content, File, Origin, Stage, State,
-        merges::{Difference, Doubt, Fetched, merged, spans},
+        ALL, File, State,
+        merges::{Difference, Doubt, Fetched},
     },
 };
 use crate::{
     error::Error,
     link::ask,
-    read::{Plan, Source, Span, Unread, gather},
+    read::{Plan, Span, Unread, gather},
 };
 use bytes::Bytes;
 use dfs_host::task;
-use dfs_proto::{error::FsError, extent::FileRange, id::BlockId};
+use dfs_proto::{extent::FileRange, id::BlockId};
 use futures::{
     StreamExt,
     future::{OptionFuture, join, join_all},
@@ -243,52 +238,24 @@ impl File {
             .map(gather)
     }
 
-    /// Merges the other clients' bytes into a batch, unless the file has changed again since `era`.
-    /// Returns whether the batch needs new extents.
-    fn merge(&self, (number, era): (u64, u64), fetched: &[Fetched]) -> bool {
+    /// Merges the other clients' bytes into a batch. Returns whether the batch needs new extents.
+    fn merge(&self, batch: (u64, u64), fetched: &[Fetched]) -> bool {
         let mut state = self.state.lock();
-        let (is_current, now) = (state.origins.era == era, state.committed.attr.data_version);
-        let Some(batch) = state.buffer.batch(number).filter(|_| is_current) else {
+        let Some(merged) = state.merge(batch, fetched) else {
             return false;
         };
-        let (segments, is_lost) = merged(&batch.segments, fetched);
-        let is_changed = segments != batch.segments;
-        if is_lost {
-            let oldest = batch
-                .pages
-                .iter()
-                .filter_map(|(_, origin)| Some(origin.as_ref()?.former.version))
-                .min();
-            let (inode, expected) = (self.inode, oldest.unwrap_or_default());
-            tracing::warn!(%inode, "stores to a mapping are lost: another mount has changed the file, and the content that the mapping showed is gone");
-            self.record_dropped(
-                &mut state.errors,
-                &FsError::ContentMoved {
-                    inode,
-                    expected,
-                    now,
-                }
-                .into(),
-            );
+        if let Some(lost) = merged.lost {
+            tracing::warn!(inode = %self.inode, "stores to a mapping are lost: another mount has changed the file, and the content that the mapping showed is gone");
+            self.record_dropped(&mut state.errors, &lost.into());
         }
-        if is_changed {
-            // The kernel's pages and later batches build on the bytes before the merge.
-            state.outdate_pages();
-        }
-        let batch = state.buffer.batch(number).expect("was just found");
-        batch.pages.values_mut().for_each(|origin| *origin = None);
-        let resends = is_changed && batch.sent().is_some();
-        if resends {
-            batch.stage = Stage::Sending;
-        }
-        (batch.segments, batch.is_merged) = (segments, batch.is_merged || is_changed);
         self.record_base(&mut state);
         drop(state);
         self.progress.notify_waiters();
-        if is_changed {
+        if merged.is_changed {
+            // The kernel's pages lack the merged bytes.
             self.core.attrs.doubt_pages(self.inode);
             self.core.cache_holder.forget_content(self.inode);
         }
-        resends
+        merged.resends
     }
 }

@@ -35,6 +35,26 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    /// A session that no master knows.
+    #[cfg(test)]
+    pub(crate) fn unconnected() -> std::sync::Arc<Session> {
+        std::sync::Arc::new(Session {
+            id: SessionId(1),
+            timing: Timing::DEFAULT,
+            read_only: false,
+            squash: false,
+            squashes_root: false.into(),
+            ended: CancellationToken::new(),
+            window: Window::after(0, Default::default()),
+            tickets: Tickets::new(SessionId(1), 1),
+            has_outbox: false.into(),
+            synced: 0.into(),
+            has_short_leases: false.into(),
+            is_brief: false,
+            confirmed_epoch: 0.into(),
+        })
+    }
+
     /// How far the master's log was known to be synced when the session ended.
     pub(crate) fn synced(&self) -> u64 {
         self.synced.load(Ordering::Acquire)

@@ -1,16 +1,16 @@
 //! Decides a file's next commit, and applies the master's answer. Pure.
 
 use super::{Batch, Committed, Content, Stage, State};
-use crate::write::Sent;
+use crate::{link::Source, write::Sent};
 use bytes::Bytes;
 use dfs_proto::{
+    attr::Attr,
     change::{CommitBytes, FileCommit},
     extent::Extent,
     id::BlockId,
     time::Timestamp,
     view::EXTENTS_PER_COMMIT_MAX,
 };
-use futures::FutureExt;
 use std::time::Duration;
 
 /// The contents of the next commit.
@@ -19,11 +19,11 @@ pub(in crate::file) struct Proposal {
     pub(in crate::file) upto: u64,
     pub(in crate::file) commit: FileCommit,
     pub(in crate::file) extents: Vec<Extent>,
-    blocks: Vec<BlockId>,
+    pub(in crate::file) blocks: Vec<BlockId>,
 }
 
 impl Proposal {
-    fn exceeds(&self, size: u64) -> bool {
+    pub(crate) fn exceeds(&self, size: u64) -> bool {
         self.extents.iter().any(|one| one.range().end > size)
     }
 
@@ -69,7 +69,41 @@ pub(crate) enum Next {
 }
 
 impl State {
-    fn next(&self, moved: Option<&(Sent, u64)>, now: Duration) -> Next {
+    /// Applies an accepted commit, and returns its batches.
+    pub(in crate::file) fn accept(
+        &mut self,
+        proposal: &Proposal,
+        attr: &Attr,
+        source: Source,
+        now: Duration,
+    ) -> Vec<Batch> {
+        let done = self.buffer.pop_committed(proposal.upto);
+        self.note_sent();
+        // A commit that has crossed a recall has not waited for the readers, so an fsync must (L3).
+        if source.stamp.is_none() && done.iter().any(|batch| !batch.pages.is_empty()) {
+            self.unawaited = Some(source.index);
+        }
+        if self.committed.is_next(attr) && !proposal.exceeds(attr.size) {
+            // This commit is the only change, so the cached content needs no view.
+            proposal.apply(&mut self.committed, &done);
+            self.origins.confirmed_at = now;
+        } else if attr.data_version > self.committed.attr.data_version {
+            // Another client also changed the file, or the master has clipped the commit.
+            self.committed.doubt();
+        }
+        self.durability
+            .add_unsynced(done.iter().flat_map(Batch::unsynced));
+        match source.deferred {
+            0 => self.committed.update(attr, source.index),
+            // The attributes are a prediction, which replies from before the change must not replace.
+            number => (self.committed.attr, self.committed.deferred) = (attr.clone(), number),
+        }
+        self.base.stamp.committing = None;
+        done
+    }
+
+    /// Decides the next step. `moved` is a copy of the inline bytes in a block, with their data version.
+    pub(crate) fn next(&self, moved: Option<&(Sent, u64)>, now: Duration) -> Next {
         if self.doubt(now).is_some() {
             return Next::Ask;
         }
@@ -77,6 +111,7 @@ impl State {
             return Next::Nothing;
         };
         if matches!(front.stage, Stage::Inline) {
+            // An inline commit repeats the old bytes between its segments, so they must be current.
             if self.committed.stale {
                 return Next::Ask;
             }
@@ -97,6 +132,7 @@ impl State {
         }
         let mut extents: Vec<Extent> = Vec::new();
         let mut from_inline = None;
+        // A file is either inline or in blocks, so its first extents must include the inline bytes.
         match (&self.committed.content, moved) {
             (Content::Inline(bytes), _) if bytes.is_empty() => {}
             (Content::Inline(_), Some((sent, version)))
@@ -115,6 +151,7 @@ impl State {
             (Content::Extents(_), _) => {}
         }
         let mut ready: Vec<&Batch> = Vec::new();
+        // A later batch must not overtake one that is still in flight (D7).
         for batch in self.buffer.batches() {
             let Stage::Sent(sent) = &batch.stage else {
                 break;

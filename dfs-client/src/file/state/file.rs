@@ -22,7 +22,7 @@ use crate::{
     link::{Session, Source, Wait},
     outbox::Base,
     record::{FileId, FileJournal},
-    write::{Account, Share},
+    write::{Account, Buffers, Share},
 };
 use bytes::Bytes;
 use dfs_host::journal::Recorded;
@@ -120,40 +120,9 @@ impl File {
         let journal = FileJournal::new(&core.master.journal, id);
         let locks = Locks::new(journal.clone(), session.id);
         let stream = Share::of(core.minions.width);
-        let committed = Committed::new(view, index);
-        let mut durability = Durability::default();
-        durability.note_fetched(index, committed.content.is_in_log());
-        let mut state = State {
-            base: Base::of(Stamp::of(&committed.attr)),
-            base_record: Recorded::default(),
-            round: core.master.backlog.collected(),
-            session,
-            handles: 0,
-            row: OpenRow::default(),
-            account: None,
-            buffer: WriteBuffer::new(
-                core.buffers.clone(),
-                committed.attr.mtime,
-                stream.in_flight_max(),
-            ),
-            committed,
-            durability,
-            lease: WriteLease::default(),
-            redo: RedoUse::default(),
-            pages: KernelPages::default(),
-            origins: Origins::default(),
-            errors: Errors::new(journal.clone()),
-            is_collected: false,
-            is_retired: false,
-            mapping: Mapping::Impossible,
-            buffered: Buffered::Released,
-            has_accepted: false,
-            unawaited: None,
-            awaits_collection: false,
-            records_writes: false,
-            unsent: None,
-        };
-        state.follow_committed();
+        let limits = (core.buffers.clone(), stream.in_flight_max());
+        let mut state = State::new(session, journal.clone(), (view, index), limits);
+        state.round = core.master.backlog.collected();
         state.origins.confirmed_at = core.now();
         File {
             inode: state.committed.attr.inode,
@@ -306,7 +275,7 @@ impl File {
             return;
         }
         let mut state = self.state.lock();
-        if !state.is_collected && state.learn(view, index, &self.core) {
+        if !state.is_collected && state.learn(view, index, self.core.times()) {
             let in_log = state.committed.content.is_in_log();
             state.durability.note_fetched(index, in_log);
             state.pages.note_fetched();
@@ -482,6 +451,45 @@ fn merged(known: &Attr, reported: &Attr) -> Attr {
 }
 
 impl State {
+    pub(super) fn new(
+        session: Arc<Session>,
+        journal: FileJournal,
+        (view, index): (View, u64),
+        (buffers, in_flight_max): (Arc<Buffers>, u64),
+    ) -> State {
+        let committed = Committed::new(view, index);
+        let mut durability = Durability::default();
+        durability.note_fetched(index, committed.content.is_in_log());
+        let mut state = State {
+            base: Base::of(Stamp::of(&committed.attr)),
+            base_record: Recorded::default(),
+            round: 0,
+            session,
+            handles: 0,
+            row: OpenRow::default(),
+            account: None,
+            buffer: WriteBuffer::new(buffers, committed.attr.mtime, in_flight_max),
+            committed,
+            durability,
+            lease: WriteLease::default(),
+            redo: RedoUse::default(),
+            pages: KernelPages::default(),
+            origins: Origins::default(),
+            errors: Errors::new(journal),
+            is_collected: false,
+            is_retired: false,
+            mapping: Mapping::Impossible,
+            buffered: Buffered::Released,
+            has_accepted: false,
+            unawaited: None,
+            awaits_collection: false,
+            records_writes: false,
+            unsent: None,
+        };
+        state.follow_committed();
+        state
+    }
+
     fn follow_committed(&mut self) {
         let (
             base,
@@ -518,24 +526,6 @@ impl State {
             .take_if(|_| is_merged || self.buffer.is_outdated());
         base.stamp.mtime.take_if(|_| self.origins.has_outdated());
         base
-    }
-
-    /// Applies the master's view. Returns whether it replaced the content.
-    pub(in crate::file) fn learn(&mut self, view: View, index: u64, core: &Core) -> bool {
-        if self
-            .committed
-            .is_overtaken(&view.attr, index, core.master.now())
-            && !self.has_write_lease()
-        {
-            self.outdate_pages();
-        }
-        self.origins.confirmed_at = core.now();
-        // An origin must stay readable, so its replicas and its capability must be recent.
-        let (renews, retains) = (self.buffer.has_pages(), self.has_mapped_pages());
-        let is_replaced = self.committed.learn(view, index, renews, retains);
-        self.origins.lacks_layout |=
-            is_replaced && self.origins.has_pages && !self.origins.has_outdated();
-        is_replaced
     }
 
     /// Removes the journal's mark if no uncommitted data is left.

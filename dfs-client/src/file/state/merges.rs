@@ -18,11 +18,95 @@ use crate::{
     record::PageOrigins,
 };
 use bytes::Bytes;
-use dfs_proto::{extent::FileRange, timing::ORIGIN_CONFIRMED_FOR};
-use futures::StreamExt;
+use dfs_proto::{
+    error::FsError, extent::FileRange, time::Timestamp, timing::ORIGIN_CONFIRMED_FOR, view::View,
+};
 use std::{sync::Arc, time::Duration};
 
+/// The outcome of a merge.
+pub(in crate::file) struct Merged {
+    /// The batch has other bytes now.
+    pub(in crate::file) is_changed: bool,
+    /// The minions have its former bytes, so it must be sent again.
+    pub(in crate::file) resends: bool,
+    /// Stores may be lost, because their origin was gone.
+    pub(in crate::file) lost: Option<FsError>,
+}
+
 impl State {
+    /// Applies the master's view, at the master's `time`. Returns whether it replaced the content.
+    pub(in crate::file) fn learn(
+        &mut self,
+        view: View,
+        index: u64,
+        (time, now): (Timestamp, Duration),
+    ) -> bool {
+        if self.committed.is_overtaken(&view.attr, index, time) && !self.has_write_lease() {
+            self.outdate_pages();
+        }
+        self.origins.confirmed_at = now;
+        // An origin must stay readable, so its replicas and its capability must be recent.
+        let (renews, retains) = (self.buffer.has_pages(), self.has_mapped_pages());
+        let is_replaced = self.committed.learn(view, index, renews, retains);
+        self.origins.lacks_layout |=
+            is_replaced && self.origins.has_pages && !self.origins.has_outdated();
+        is_replaced
+    }
+
+    /// Records a write that is about to enter the buffer.
+    pub(in crate::file) fn note_write(&mut self, range: FileRange, is_page: bool) {
+        if is_page {
+            if self.buffer.is_empty() {
+                self.buffered = Buffered::Pages;
+            }
+            self.buffer.note_pages(range, &self.origins);
+        } else {
+            self.buffered = Buffered::Claimed;
+            self.buffer.note_claimed(range);
+            self.pages.note_buffered(range);
+        }
+        // From now on, the kernel's bytes build on this write.
+        self.origins.renew(range);
+    }
+
+    /// Merges the other clients' bytes into a batch. Returns `None` if the file has changed again since `era`,
+    /// because `fetched` then lacks that change.
+    pub(in crate::file) fn merge(
+        &mut self,
+        (number, era): (u64, u64),
+        fetched: &[Fetched],
+    ) -> Option<Merged> {
+        let batch = self
+            .buffer
+            .batch(number)
+            .filter(|_| self.origins.era == era)?;
+        let (segments, is_lost) = merged(&batch.segments, fetched);
+        let is_changed = segments != batch.segments;
+        let origins = batch.pages.iter().filter_map(|(_, origin)| origin.as_ref());
+        let oldest = origins.map(|origin| origin.former.version).min();
+        let lost = is_lost.then(|| FsError::ContentMoved {
+            inode: self.committed.attr.inode,
+            expected: oldest.unwrap_or_default(),
+            now: self.committed.attr.data_version,
+        });
+        if is_changed {
+            // The kernel's pages and later batches build on the bytes before the merge.
+            self.outdate_pages();
+        }
+        let batch = self.buffer.batch(number).expect("was just found");
+        batch.pages.values_mut().for_each(|origin| *origin = None);
+        let resends = is_changed && batch.sent().is_some();
+        if resends {
+            batch.stage = Stage::Sending;
+        }
+        (batch.segments, batch.is_merged) = (segments, batch.is_merged || is_changed);
+        Some(Merged {
+            is_changed,
+            resends,
+            lost,
+        })
+    }
+
     /// Whether a mapping may have dirty pages in the kernel now.
     pub(in crate::file) fn has_mapped_pages(&self) -> bool {
         self.origins.has_pages && self.mapping != Mapping::Impossible
@@ -78,8 +162,8 @@ pub(in crate::file) enum Doubt {
 /// A range under a page whose extents have changed.
 pub(crate) struct Difference {
     /// `None` if the origin's extents were not cached.
-    old: Option<Span>,
-    new: Span,
+    pub(in crate::file) old: Option<Span>,
+    pub(in crate::file) new: Span,
 }
 
 /// The offset of a [`Difference`], its old bytes unless they are gone, and its new ones.
@@ -87,14 +171,14 @@ pub(crate) type Fetched = (u64, Option<Bytes>, Bytes);
 
 impl State {
     /// Returns the range from the first to the last page of the first batch.
-    fn first_pages(&self) -> FileRange {
+    pub(crate) fn first_pages(&self) -> FileRange {
         let first = self.buffer.batches().front().into_iter();
         let ranges = first.flat_map(|batch| batch.pages.iter().map(|(range, _)| range));
         let all = ranges.reduce(|all, FileRange { end, .. }| FileRange { end, ..all });
         all.unwrap_or_default()
     }
 
-    fn doubts_layout(&self, range: FileRange, now: Duration) -> bool {
+    pub(crate) fn doubts_layout(&self, range: FileRange, now: Duration) -> bool {
         let is_covered = self.committed.content.covers(range);
         match self.has_write_lease() || self.buffered == Buffered::Claimed {
             // No other client has pages. The content may still be inline, which a commit must know.
@@ -119,7 +203,7 @@ impl State {
     }
 
     /// Returns the changes under the outdated pages of the first batch, or a range whose extents are not cached.
-    fn differences(&self) -> Result<Vec<Difference>, FileRange> {
+    pub(crate) fn differences(&self) -> Result<Vec<Difference>, FileRange> {
         let pages = self
             .buffer
             .batches()
@@ -232,4 +316,4 @@ pub(crate) fn merged(segments: &[(u64, Bytes)], fetched: &[Fetched]) -> (Vec<(u6
 
 #[cfg(test)]
 #[path = "merges_tests.rs"]
-pub(in crate::file) mod tests;
+mod tests;

@@ -1,11 +1,9 @@
 //! Compares the merge of mapped pages with a model that retains a plain copy of each page as it was read.
 
+use super::*;
 use crate::{
     cache::attr,
-    file::{
-        merge::*,
-        state::{Committed, Origins, Pages},
-    },
+    file::state::{Committed, Origins, Pages},
 };
 use dfs_proto::view::{self, View};
 use proptest::prelude::*;

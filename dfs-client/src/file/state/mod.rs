@@ -2,22 +2,26 @@
 //!
 //! A write needs the `write_lease` and enters the `buffer`. Its commit moves it to `committed`, and
 //! `durability` tracks it until it is synced, with its failures. `pages` tracks the kernel's page cache for
-//! recalls, and `origins` its content for merges. `file` holds all parts under one mutex.
+//! recalls, and `origins` its content for merges. `commits` and `merges` decide the steps from the buffer to
+//! the master. `file` holds all parts under one mutex.
 
 mod buffer;
 pub(crate) mod commits;
 mod committed;
-mod content;
+pub(crate) mod content;
 mod durability;
 mod file;
 mod invalidation;
 mod mapping;
-mod merges;
+pub(crate) mod merges;
 mod open_row;
 mod origins;
 mod pages;
 mod redo;
 mod write_lease;
+
+#[cfg(test)]
+mod commits_tests;
 
 pub(super) use buffer::{Batch, Stage};
 pub(super) use committed::Committed;

@@ -107,7 +107,7 @@ impl Master {
         let applied = session
             .ended
             .run_until_cancelled(session.window.applied(number));
-        match tokio::time::timeout(after, applied).await {
+        match timeout(after, applied).await {
             Ok(applied) => applied
                 .filter(|()| !session.ended.is_cancelled())
                 .ok_or(Error::SessionLost),
@@ -184,7 +184,7 @@ impl Master {
             self.settings.operation_timeout,
         );
         let _row = self.waits.write(Wait::Master { what, why: None });
-        let cleared = tokio::time::timeout(after, done).await;
+        let cleared = timeout(after, done).await;
         cleared.map_err(|_| self.timed_out(what, after, "see `dfs status`"))
     }
 
