@@ -336,7 +336,7 @@ fn entry(number: u64, row: AuditRow) -> AuditEntry {
 /// All identities, ordered by number.
 pub fn identities(read: &impl Rows) -> Result<Vec<(IdentityId, IdentityRow)>, Damage> {
     read.page(
-        key::all::identities().prefix(),
+        all::identities().prefix(),
         usize::MAX,
         |key, row| match key {
             Key::Identity(identity) => (identity, row),

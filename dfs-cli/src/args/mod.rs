@@ -4,7 +4,6 @@ mod cluster;
 mod examples;
 mod files;
 mod help;
-mod kubernetes;
 mod local;
 mod machines;
 mod master;
@@ -24,7 +23,6 @@ pub(crate) use files::{
     Cat, CopyOptions, Du, Get, Grouping, Ls, Named, Policy, PolicySet, Put, Quota, QuotaList,
     QuotaRemove, QuotaSet, RemoveOptions, Rm, Shown,
 };
-pub(crate) use kubernetes::Kubernetes;
 pub(crate) use local::{Conflicts, Down, Mount, Mounts, Reload, Settle, SyncMount, Umount, Up};
 pub(crate) use machines::{
     Away, CanStop, Disk, DiskAdd, DiskDrain, DiskList, DiskNamed, DiskRemove, Events, MachineList,
@@ -42,7 +40,7 @@ pub(crate) use trust::{
     Authority, AuthorityExport, AuthorityIssuer, Guest, Identity, IdentityAdd, IdentityConfirm,
     IdentitySet, Init, Invite, Join, Listing, Machine, Revoke, Rights,
 };
-pub(crate) use volumes::{Volumes, VolumesEnable, VolumesImport, VolumesRestore};
+pub(crate) use volumes::{Kubernetes, Volumes, VolumesEnable, VolumesImport, VolumesRestore};
 
 #[cfg(test)]
 pub(crate) use examples::EXAMPLES;

@@ -12,7 +12,6 @@ use crate::{
 };
 use dfs_proto::service::RenewalStep;
 use dfs_trust::Credentials;
-use serde_json::json;
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, Write},

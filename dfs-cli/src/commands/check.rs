@@ -6,7 +6,6 @@ mod blocks;
 mod judge;
 mod losses;
 mod minions;
-mod permit;
 mod repair;
 mod report;
 mod tables;

@@ -11,7 +11,6 @@ use crate::{
 };
 use dfs_host::report::{cold_after, cold_line};
 use dfs_proto::service::{ColdSetting, Condition};
-use serde_json::json;
 use std::{io::Write, time::Duration};
 use tokio::time::interval;
 

@@ -51,7 +51,7 @@ pub(crate) async fn candidates(
         .option("--master")
         .into_iter()
         .flat_map(|list| list.split(','));
-    let master = Arc::new(args::Master {
+    let master = Arc::new(Master {
         master: named.map(str::to_owned).collect(),
         timeout: args.master.timeout,
     });
@@ -79,7 +79,7 @@ pub(crate) async fn candidates(
     lines.try_for_each(|line| print(out, line))
 }
 
-fn with_sources(command: Command, master: &Arc<args::Master>) -> Command {
+fn with_sources(command: Command, master: &Arc<Master>) -> Command {
     let name = command.get_name().to_owned();
     let attach = |arg: Arg| {
         let Some(source) = source_of(&name, &arg) else {

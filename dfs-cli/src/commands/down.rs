@@ -13,7 +13,6 @@ use crate::{
 use std::{
     fs::File,
     io::{self, Seek, SeekFrom, Write},
-    os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
     time::Duration,
 };

@@ -22,8 +22,6 @@ use dfs_proto::{
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, io::Write};
 
-pub(crate) use super::mounts::all::mounts;
-
 /// Runs `dfs machine`.
 pub(crate) async fn run(args: &args::Machines, out: &mut dyn Write) -> Result<(), Failure> {
     match args {

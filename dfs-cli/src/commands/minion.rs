@@ -13,7 +13,7 @@ use crate::{
 };
 use dfs_host::report::last_copies_lines;
 use dfs_proto::id::MinionId;
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 
 /// Runs `dfs minion`.
 pub(crate) async fn run(args: &args::Minion, out: &mut dyn Write) -> Result<(), Failure> {

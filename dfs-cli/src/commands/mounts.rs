@@ -7,12 +7,12 @@ use crate::{
         failure::{Failure, machine},
         mounts::{
             Mount,
-            ask::{State, age, ask, waiting},
+            ask::{State, age, ask},
         },
         text::{count, printable},
     },
 };
-use dfs_proto::mount::{Lineage, MountReport, Pending};
+use dfs_proto::mount::{Lineage, MountReport};
 use serde_json::{Value, json};
 use std::{fmt::Write as _, io::Write, os::unix::ffi::OsStrExt};
 

@@ -1,6 +1,5 @@
 //! `dfs policy`: sets, shows and removes the policies of directory trees: copies, snapshots and coding.
 
-use super::cold;
 use crate::{
     args,
     shared::{

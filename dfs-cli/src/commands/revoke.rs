@@ -1,6 +1,5 @@
 //! `dfs revoke`: cuts off identities, and reports which minions have confirmed it.
 
-use super::authority;
 use crate::{
     args,
     shared::{

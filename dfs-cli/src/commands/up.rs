@@ -13,7 +13,7 @@ use crate::{
         mounts::{self, Mount, State},
         network, place,
         quickstart::{self, Cluster, change_mode, stop_daemons},
-        status::{self, reach::check_reach},
+        status::reach::check_reach,
         text::{print, shell_word},
     },
 };
@@ -231,7 +231,7 @@ async fn next_steps(cluster: &Cluster, dir: &Path) -> String {
         Ok(default) if default == *cluster => shell_word(dir),
         _ => cluster.as_arguments(),
     };
-    let dfs = shell_word(std::env::args_os().next().unwrap_or_default());
+    let dfs = shell_word(env::args_os().next().unwrap_or_default());
     let is_mounted = cluster.mount().pid().is_some();
     let (dir, data) = (shell_word(dir), shell_word(&cluster.data));
     let socket = cluster.socket("master");

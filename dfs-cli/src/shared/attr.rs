@@ -2,7 +2,6 @@
 
 use dfs_proto::attr::{Attr, FileKind};
 use serde_json::{Value, json};
-use std::io::Write;
 
 /// The kind in JSON.
 pub(crate) fn kind_word(kind: FileKind) -> &'static str {

@@ -15,13 +15,12 @@ use std::{
     collections::BTreeSet,
     ffi::OsString,
     fs::{self, File},
-    io::{self, Write},
+    io::{self},
     os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Component, Path, PathBuf},
 };
-use tokio::io::AsyncReadExt;
 
-pub(crate) use ask::{State, ask, waiting};
+pub(crate) use ask::{State, ask};
 pub(crate) use dfs_host::{
     clusters,
     procfs::mounts::{Mount, all, mount_of},

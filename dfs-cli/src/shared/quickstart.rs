@@ -21,7 +21,7 @@ use std::{
     collections::BTreeSet,
     ffi::{OsStr, OsString},
     fs::{self, Permissions},
-    io::{self, Seek, Write},
+    io::{self},
     os::unix::{
         ffi::OsStrExt,
         fs::{MetadataExt, PermissionsExt},

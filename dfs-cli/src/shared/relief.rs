@@ -7,7 +7,6 @@ use super::{
     },
     failure::{Failure, Obstacle, machine},
     place,
-    status::minions,
     text::{count, printable},
 };
 use dfs_host::{

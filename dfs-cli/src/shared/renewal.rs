@@ -1,13 +1,9 @@
 //! Describes a renewal of the authority, for `dfs authority renew` and `dfs revoke`.
 
-use super::{failure::machine, text::printable};
+use super::text::printable;
 use dfs_proto::service::{IdentityState, IdentityStatus, Renewal, Unrenewed};
 use dfs_trust::Role;
 use serde_json::{Value, json};
-use std::{
-    io::Write,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
-};
 
 /// Names the valid keys that share a disk with a `revoked` master. A renewal certifies them
 /// again, also for a thief. Only the administrator knows whether the disk or an export was stolen.

@@ -11,7 +11,7 @@ use dfs_proto::{
     view::Limits,
 };
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, io::Write, os::unix::ffi::OsStrExt};
+use std::collections::BTreeMap;
 
 /// Changes a setting; `what` names its subject in an error.
 pub(crate) async fn set_cold(

@@ -17,13 +17,7 @@ use dfs_proto::{
     wire::{Address, Client, Greeting, ServiceKind, dial_as, within},
 };
 use dfs_trust::{Role, Secret};
-use std::{
-    collections::BTreeSet,
-    io::{IsTerminal, Write},
-    os::unix::ffi::OsStringExt,
-    path::Path,
-    time::Duration,
-};
+use std::{collections::BTreeSet, os::unix::ffi::OsStringExt, path::Path, time::Duration};
 use tarpc::{client::RpcError, context::Context};
 
 pub(crate) use super::admin::leader::DIAL_TIMEOUT;

@@ -101,7 +101,7 @@ impl Sender {
     /// Whether the thread waits for a lock; `None` before it has begun.
     fn is_blocked(&self) -> Option<bool> {
         let (folder, since) = self.0.get()?;
-        Some(match dfs_host::procfs::state(folder.display()) {
+        Some(match procfs::state(folder.display()) {
             Some('D') => true,
             Some('R') => false,
             _ => since.elapsed() >= UNSEEN_WAIT,

@@ -133,7 +133,7 @@ fn attach_directly(
         if options.private { "" } else { ",allow_other" },
         context(options),
     );
-    nix::mount::mount(
+    mount(
         Some(source),
         dir,
         Some(FSTYPE),
@@ -180,7 +180,7 @@ fn attach_by_fusermount(
 /// The option with the SELinux label. Like mount(8), this omits it for a kernel without SELinux.
 fn context(options: &MountOptions) -> String {
     let has_selinux =
-        || std::fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("selinuxfs"));
+        || fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("selinuxfs"));
     let label = options.context.as_ref().filter(|_| has_selinux());
     label.map_or_else(String::new, |label| format!(",context=\"{label}\""))
 }

@@ -185,7 +185,7 @@ mod tests {
             Err(PointError::Missing(_))
         ));
         let file = scratch.path().join("file");
-        std::fs::write(&file, "x").expect("writes");
+        fs::write(&file, "x").expect("writes");
         assert!(matches!(
             prepare(&file, false),
             Err(PointError::NotDirectory(_))
@@ -193,7 +193,7 @@ mod tests {
         let scratched = prepare(scratch.path(), false);
         assert!(matches!(scratched, Err(PointError::NotEmpty(_))));
         assert!(prepare(scratch.path(), true).is_ok());
-        std::fs::remove_file(&file).expect("removes");
+        fs::remove_file(&file).expect("removes");
         assert!(prepare(scratch.path(), false).is_ok());
     }
 

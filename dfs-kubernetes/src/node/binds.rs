@@ -130,7 +130,7 @@ fn bind(directory: &OwnedFd, target: &Path, flags: MsFlags) -> Result<(), Error>
 pub(super) fn unpublish(target: &Path) -> Result<(), Error> {
     while umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
     match fs::remove_dir(target) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
         _ => Ok(()),
     }
 }

@@ -323,7 +323,7 @@ mod tests {
         };
         let mut survey = Survey::default();
         survey.page(
-            &[dfs_meta::cold::Form {
+            &[Form {
                 block: BlockId(1),
                 row,
                 stripe: None,

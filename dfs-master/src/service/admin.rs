@@ -299,7 +299,7 @@ impl Admin for AdminService {
         asker: Asker,
         request: DiffRequest,
     ) -> Result<DiffPage, FsError> {
-        crate::snapshots::requests::page(&self.leader.snapshots, asker, request).await
+        requests::page(&self.leader.snapshots, asker, request).await
     }
 
     async fn name_snapshot(

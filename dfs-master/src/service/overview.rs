@@ -218,7 +218,7 @@ impl AdminService {
         let leader = &self.leader;
         let mut all = leader.trust.alarms();
         all.extend(leader.member.alarms(&leader.trust));
-        all.extend(machines::trials::alarm(leader));
+        all.extend(trials::alarm(leader));
         all.extend(alarms(health));
         all.extend(leader.space.alarm());
         let reach = leader.reach.lock().clone();

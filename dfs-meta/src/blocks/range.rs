@@ -272,7 +272,7 @@ fn punch(
             range.end
         }
         Body::Extents => {
-            let end = reach(txn, extents::Map::of(inode, row), range)?;
+            let end = reach(txn, Map::of(inode, row), range)?;
             let part = FileRange { end, ..range };
             let removed = extents::remove(txn, inode, row, part)?;
             collect_garbage::note_unused(txn, now, extents::blocks_of(&removed))?;

@@ -51,13 +51,12 @@ pub fn approach(
     size: u64,
     kill_privileges: bool,
 ) -> Result<bool, FsError> {
-    let is_large = |row: &InodeRow| {
-        row.body == Body::Extents && row.extents > extents::AT_ONCE_MAX && size < row.size
-    };
+    let is_large =
+        |row: &InodeRow| row.body == Body::Extents && row.extents > AT_ONCE_MAX && size < row.size;
     let Some(mut row) = txn.row::<InodeRow>(inode)?.filter(is_large) else {
         return Ok(false);
     };
-    let (map, most) = (extents::Map::of(inode, &row), extents::AT_ONCE_MAX as usize);
+    let (map, most) = (Map::of(inode, &row), AT_ONCE_MAX as usize);
     let above = map.last_within(txn, size..row.size, most + 1)?;
     if above.len() <= most
         || !txn.is_bounded()?
@@ -119,13 +118,13 @@ pub fn trim(
             inline::set(txn, inode, row, bytes.slice(..keep));
         }
         Body::Extents => {
-            let begins_anew = row.extents > extents::AT_ONCE_MAX
-                && keep_in_new_generation(txn, inode, row, size)?;
+            let begins_anew =
+                row.extents > AT_ONCE_MAX && keep_in_new_generation(txn, inode, row, size)?;
             if !begins_anew {
                 let above = FileRange {
                     start: size,
                     // A scan beyond the size would pass every row that earlier steps have just erased.
-                    end: match row.extents > extents::AT_ONCE_MAX && txn.is_bounded()? {
+                    end: match row.extents > AT_ONCE_MAX && txn.is_bounded()? {
                         true => row.size,
                         false => u64::MAX,
                     },
@@ -153,8 +152,8 @@ fn keep_in_new_generation(
 ) -> Result<bool, Damage> {
     let below = FileRange::of(0, size);
     let mut kept: Vec<Extent> = Vec::new();
-    let most = usize::try_from(extents::AT_ONCE_MAX).expect("32 bits");
-    extents::Map::of(inode, row).overlapping(txn, below, |extent| {
+    let most = usize::try_from(AT_ONCE_MAX).expect("32 bits");
+    Map::of(inode, row).overlapping(txn, below, |extent| {
         kept.extend(extent.clip(below));
         if kept.len() > most {
             ControlFlow::Break(())
@@ -168,7 +167,7 @@ fn keep_in_new_generation(
     row.generation += 1;
     row.extents = 0;
     row.stored = 0;
-    let map = extents::Map::of(inode, row);
+    let map = Map::of(inode, row);
     for extent in kept {
         txn.insert(map.at(extent.file_offset), &ExtentRow::from(&extent));
         txn.insert(extents::use_of(map, &extent), &UseRow { len: extent.len });

@@ -120,7 +120,7 @@ impl<'a, R: Rows> Pass<'a, R> {
             };
             range = KeyRange {
                 from: match owner.prefix().to {
-                    std::ops::Bound::Excluded(end) => std::ops::Bound::Included(end),
+                    Bound::Excluded(end) => Bound::Included(end),
                     other => other,
                 },
                 ..range

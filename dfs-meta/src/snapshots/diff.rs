@@ -32,7 +32,7 @@ use dfs_proto::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The snapshot number of a [`Side`] in the present.
-pub const PRESENT: u32 = super::tree::NOW;
+pub const PRESENT: u32 = NOW;
 
 /// One of the compared instants.
 #[derive(Clone, Copy, Debug)]

@@ -398,7 +398,7 @@ fn sync(directory: &Path) -> Result<(), Failure> {
     let is_dfs =
         mounts::mount_of(directory, &mounts::table()?).is_some_and(|mount| mount.master.is_some());
     let synced = match is_dfs {
-        true => crate::shared::mounts::sync(directory),
+        true => mounts::sync(directory),
         false => File::open(directory).and_then(|file| Ok(nix::unistd::syncfs(file)?)),
     };
     synced.map_err(machine("sync the files"))

@@ -9,10 +9,7 @@ use dfs_proto::{
     service::{AdminClient, Wanted},
     wire::within,
 };
-use std::{
-    io::{IsTerminal, Write},
-    time::Duration,
-};
+use std::time::Duration;
 use tarpc::client::RpcError;
 use tokio::time::{Instant, sleep};
 
@@ -122,7 +119,7 @@ macro_rules! ask_patiently {
 pub(crate) use ask_patiently;
 
 /// Marks a leader's silence as a failover, because another master may lead by now.
-fn as_failover(mut failure: Failure) -> Failure {
+pub(crate) fn as_failover(mut failure: Failure) -> Failure {
     if let Failure::Unreachable {
         why,
         cause: cause @ Cause::Silence,
@@ -136,7 +133,7 @@ fn as_failover(mut failure: Failure) -> Failure {
 }
 
 /// Awaits `call`, unless the master leaves a small question unanswered for `timeout`.
-async fn while_alive<T>(
+pub(crate) async fn while_alive<T>(
     client: &AdminClient,
     timeout: Duration,
     call: impl Future<Output = Result<T, RpcError>>,

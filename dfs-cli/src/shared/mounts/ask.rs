@@ -16,7 +16,7 @@ use dfs_proto::{
 };
 use std::{
     fs,
-    io::{self, Write},
+    io::{self},
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::Path,
     time::Duration,

@@ -14,7 +14,6 @@ use dfs_proto::service::{
     SnapshotSpace,
 };
 use serde_json::{Value, json};
-use std::io::Write;
 
 /// The meaning of a floor of 0.
 pub(crate) const DEFAULT_FLOOR: &str = "the last day's removals keep up to 5 % of the capacity";

@@ -6,7 +6,7 @@ use crate::{
     shared::failure::{Failure, machine},
 };
 use dfs_host::{limits, progress::Unit};
-use std::{io::IsTerminal, path::PathBuf, sync::Arc, thread, time::Duration};
+use std::{path::PathBuf, sync::Arc, thread, time::Duration};
 use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
@@ -35,7 +35,7 @@ pub(crate) async fn rm(args: &args::Rm) -> Result<(), Failure> {
 /// The blocking part of a command, which gets the operands in the cluster.
 type Work = Box<dyn FnOnce(&Arc<Job>, Vec<Operand>) + Send>;
 
-async fn run(
+pub(crate) async fn run(
     (command, writes): (&str, bool),
     master: &args::Master,
     paths: &[PathBuf],

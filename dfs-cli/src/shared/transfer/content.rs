@@ -39,7 +39,7 @@ impl Content<'_> {
         let modified = i128::from(output.mtime()) * 1_000_000_000 + i128::from(output.mtime_nsec());
         let own = (source.inode, source.size, source.times[1].as_nanos());
         if source.size > 0 && output.is_file() && (output.ino(), output.len(), modified) == own {
-            return Err(cannot("read", self.shown)(io::Error::other(
+            return Err(cannot("read", self.shown)(Error::other(
                 "it is also the output",
             )));
         }

@@ -34,7 +34,7 @@ const QUEUE_MAX: usize = 128;
 type Task<'a> = (Entry, Entry, Option<Arc<Filling<'a>>>);
 
 /// Copies the sources to the target, or into it if it is a directory.
-pub(super) fn copy(
+pub(crate) fn copy(
     job: &Job,
     options: CopyOptions,
     sources: &[Operand],
@@ -116,7 +116,7 @@ fn copy_at_once(
 }
 
 /// Sums the bytes of the sources for the progress bar. The copy reports their errors.
-pub(super) fn measure(job: &Job, sources: &[Operand], is_tree: bool) {
+pub(crate) fn measure(job: &Job, sources: &[Operand], is_tree: bool) {
     let resolved = sources
         .iter()
         .flat_map(|one| one.resolve(!is_tree || one.has_slash()));

@@ -116,7 +116,7 @@ impl Entry {
     pub(super) fn enter(&self) -> Result<Folder> {
         if self.depth > DEPTH_MAX {
             let why = format!("the tree is deeper than {DEPTH_MAX} directories");
-            return Err(std::io::Error::other(why));
+            return Err(Error::other(why));
         }
         Ok(Folder {
             directory: match &self.name {
@@ -148,7 +148,7 @@ fn standard_input() -> Result<OwnedFd> {
 
 /// The way to an operand's files.
 #[derive(Clone)]
-pub(super) enum Route {
+pub(crate) enum Route {
     Local,
     /// The kernel leads to the cluster.
     Mount,
@@ -157,7 +157,7 @@ pub(super) enum Route {
 
 /// A path of the command line.
 #[derive(Clone)]
-pub(super) struct Operand {
+pub(crate) struct Operand {
     pub(super) typed: PathBuf,
     pub(super) route: Route,
     /// Whether the last name lies outside the mount to which it leads: the mount point, or a symbolic link.

@@ -28,7 +28,7 @@ pub(super) fn cannot<'a>(
 }
 
 /// One run of a command.
-pub(super) struct Job {
+pub(crate) struct Job {
     /// Ctrl-C also ends a program that feeds the standard input. A handler could run after that early
     /// end was taken for the end of the file, so the signals stay pending here.
     signals: SignalFd,

@@ -10,11 +10,7 @@ use super::{
 use crate::{
     caches::{Asks, BufferedWrite, Invalidator},
     metrics::Verb,
-    requests::{
-        attr,
-        caller::{self, thread_of},
-        retries,
-    },
+    requests::{attr, caller, retries},
 };
 use bytes::Bytes;
 use dfs_client::{Dfs, Error, Naming, OpenFile, OpenHow, Opened, Seek, Waiting};
@@ -439,7 +435,7 @@ impl Adapter {
             }
             None => {}
         }
-        let (data, thread) = (Bytes::copy_from_slice(data), thread_of(request));
+        let (data, thread) = (Bytes::copy_from_slice(data), caller::thread_of(request));
         let work = async move {
             clear_set_group(outsider).await?;
             let gives_up = || caller::is_asked_to_end(thread);
