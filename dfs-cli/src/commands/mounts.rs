@@ -195,6 +195,7 @@ fn value(mount: &Mount, state: &State) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_proto::mount::Pending;
     use std::path::PathBuf;
 
     fn mount() -> Mount {

@@ -8,7 +8,7 @@ use crate::{
         transfer::{
             command::run,
             copy::{copy, measure},
-            entry::{Operand, Route},
+            entry::Operand,
             job::Job,
         },
     },
@@ -27,7 +27,7 @@ pub(crate) async fn put(args: &args::Put) -> Result<(), Failure> {
     let is_typed = sources.contains(&"-".into()) && io::stdin().is_terminal();
     let (options, sources) = (
         args.options,
-        Vec::from_iter(sources.iter().map(|one| local(one))),
+        Vec::from_iter(sources.iter().map(|one| Operand::local(one))),
     );
     check_count(options, sources.len())?;
     let work = move |job: &Arc<Job>, target: Vec<Operand>| {
@@ -53,7 +53,7 @@ pub(crate) async fn get(args: &args::Get) -> Result<(), Failure> {
         &args.master,
         args.options,
         sources,
-        local(target),
+        Operand::local(target),
     )
     .await
 }
@@ -65,7 +65,7 @@ pub(crate) async fn cat(args: &args::Cat) -> Result<(), Failure> {
         &args.master,
         CopyOptions::default(),
         &args.path,
-        local("-".as_ref()),
+        Operand::local("-".as_ref()),
     )
     .await
 }
@@ -95,15 +95,6 @@ async fn fetch(
         transfer(job, options, &sources, &target, is_printed)
     };
     run((command, false), master, sources, Box::new(work)).await
-}
-
-fn local(path: &Path) -> Operand {
-    let (typed, route) = (path.to_owned(), Route::Local);
-    Operand {
-        typed,
-        route,
-        is_entrance: false,
-    }
 }
 
 fn check_count(options: CopyOptions, sources: usize) -> Result<(), Failure> {

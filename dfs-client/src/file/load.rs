@@ -453,6 +453,7 @@ mod tests {
         attr::Attr,
         block::{BlockPlace, Capability},
         view::{self, Layout},
+        extent::Extent,
     };
 
     /// The fetches of a file that has 100 bytes at each of these offsets in one block.

@@ -148,7 +148,7 @@ fn standard_input() -> Result<OwnedFd> {
 
 /// The way to an operand's files.
 #[derive(Clone)]
-pub(crate) enum Route {
+pub(super) enum Route {
     Local,
     /// The kernel leads to the cluster.
     Mount,
@@ -165,7 +165,16 @@ pub(crate) struct Operand {
 }
 
 impl Operand {
-    pub(super) fn shown(&self) -> String {
+    /// A path on this machine.
+    pub(crate) fn local(path: &Path) -> Operand {
+        Operand {
+            typed: path.to_owned(),
+            route: Route::Local,
+            is_entrance: false,
+        }
+    }
+
+    pub(crate) fn shown(&self) -> String {
         printable(self.typed.as_os_str().as_bytes())
     }
 

@@ -58,7 +58,7 @@ impl Job {
     }
 
     /// Shows the progress from now on, and returns `true`, if stderr is a terminal.
-    pub(super) fn show(&self, label: &str, unit: Unit, total: Option<u64>) -> bool {
+    pub(crate) fn show(&self, label: &str, unit: Unit, total: Option<u64>) -> bool {
         let is_shown = io::stderr().is_terminal();
         *self.progress.lock() = is_shown.then(|| Progress::begin(label, unit, total));
         is_shown
@@ -88,7 +88,7 @@ impl Job {
     }
 
     /// Prints the failure of one file. A failure that the other files would share stops the job instead.
-    pub(super) fn report<T>(&self, result: Result<T, Failure>) -> Option<T> {
+    pub(crate) fn report<T>(&self, result: Result<T, Failure>) -> Option<T> {
         use ErrorKind::{NotConnected, QuotaExceeded, ReadOnlyFilesystem, StorageFull, TimedOut};
         let failure = match result {
             Ok(value) => return Some(value),
