@@ -3,7 +3,7 @@
 //! Each feature has one folder with its state, its periodic work and its calls. A folder imports only from
 //! those before it: `config`, `folder`, `charts`, `metrics`, `raft`, `leader_base`, `trust`, `sessions`,
 //! `minions`, `standby`, `space`, `repair`, `snapshots`, `fsck`, `activity`, `members`, `leader`, `machines`,
-//! `service`, `access`, `page`, `daemon`, `recover`.
+//! `volumes`, `service`, `access`, `page`, `daemon`, `recover`.
 
 pub mod access;
 pub mod activity;

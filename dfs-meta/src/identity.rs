@@ -7,7 +7,7 @@ use crate::{
     machines::{self, MachinesChange},
     tables::{
         damage::Damage,
-        key::{self, Key, KeyRange, all},
+        key::{Key, KeyRange, all},
         level::{self, Level},
         rows::{AuditRow, IdentityRow, LenientRow, RenewalRow, SecurityRow},
         txn::{Direction, Rows, Txn},

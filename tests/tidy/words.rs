@@ -47,7 +47,7 @@ const OTHERS: &[(&str, &str)] = &[
 /// Paths where a banned word belongs to another crate: openraft calls masters nodes, and rustls
 /// calls the accepting end a server.
 const EXEMPT_PATHS: &[(&str, &str)] = &[
-    ("dfs-trust/src/tls.rs", "server"),
+    ("dfs-trust/src/tls", "server"),
     ("dfs-kubernetes/", "node"),
     ("dfs-master/src/daemon/group_tests", "node"),
     ("dfs-master/src/raft/", "node"),

@@ -1,7 +1,8 @@
 //! A file's part in a redo commit: `fsync` returns when the minions have synced it, and the log follows.
 //!
-//! The append stands for the request of an ordinary commit, and the reply is predicted. The commit then waits
-//! in the window, so that recalls and later changes follow it like any deferred change (R2).
+//! `tasks/redo` sends the append. It stands for the request of an ordinary commit, and the reply is
+//! predicted. The commit then waits in the window, so that recalls and later changes follow it like any
+//! deferred change (R2).
 
 use super::{
     predict,

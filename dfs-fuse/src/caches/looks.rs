@@ -8,7 +8,7 @@
 //! If a reply is discarded anyway, the kernel repeats the request before it reads. The next
 //! invalidation waits for that reply, so a new size is at worst one request late.
 //!
-//! A wait ends with the proof of a later request (see `threads`). Waits are short and bounded, so a
+//! A wait ends with the proof of a later request (see `replied`). Waits are short and bounded, so a
 //! busy reader cannot starve a writer.
 
 mod padding;

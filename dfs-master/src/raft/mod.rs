@@ -1,6 +1,6 @@
 //! The master's write-ahead log and its Raft group, with openraft behind a facade.
 //!
-//! - `segment`, `log`, `reading`, `recover`, `shipping` and `journal` store entries.
+//! - `journal` decides when entries are synced. `log`, `segment`, `reading`, `recover` and `shipping` handle their files.
 //! - `types`, `shared`, `store`, `machine` and `network` implement openraft's traits.
 //! - `transfer` sends entries and images, `arrival` loads an image, and `arrears` tracks lagging members.
 //! - `retention` returns the space of the log and of the tables.

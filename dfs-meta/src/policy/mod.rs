@@ -10,7 +10,7 @@
 //! - A block satisfies the requirement of each of its files, or that file has such a row. Blocks
 //!   after the cursor still await propagation.
 //!
-//! Namespace operations and commits maintain the invariant. [`step::step`] propagates policies and
+//! Namespace operations and commits maintain the invariant. [`inherit::step`] propagates policies and
 //! quotas together, a bounded number of rows at a time. A block may require more than its files do.
 //! Blocks with an [`AmpleRow`] are lowered once propagation is complete.
 //!

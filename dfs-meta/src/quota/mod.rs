@@ -12,7 +12,7 @@
 //! entries at a time. Once no such row remains, every directory is charged correctly. An inode that
 //! already had links on both sides of a new boundary is charged to one side.
 //!
-//! [`step`]: crate::policy::step::step
+//! [`step`]: crate::policy::inherit::step
 //! [`UncountedRow`]: crate::tables::rows::UncountedRow
 
 pub mod account;

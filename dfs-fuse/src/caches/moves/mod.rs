@@ -1,8 +1,7 @@
 //! Makes the kernel follow the directories that other mounts move.
 //!
-//! No notification moves an entry; only a lookup of the new name does. `follower` decides when one is
-//! due, `used` finds the directories that programs hold, and `visitor` makes the lookup.
-//! A visitor also makes the kernel follow the `end` of a truncated file.
+//! No notification moves an entry; only a lookup of the new name does. `follower` decides when one is due,
+//! and `visitor` makes the lookup. A visitor also makes the kernel follow the `end` of a truncated file.
 
 mod end;
 mod follower;
