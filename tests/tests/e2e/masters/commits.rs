@@ -5,11 +5,23 @@ use super::{kill, leader, start, three_lines};
 use dfs_tests::cluster::{Machine, Machines};
 
 /// Appends numbered lines until the first error or the file `stop`, and notes each one that it has synced.
-const WRITER: &str = r#"python3 -c 'import itertools, os
+/// A crash of the serving process fails the write in flight with EIO, so the program repeats that one.
+const WRITER: &str = r#"python3 -c 'import errno, itertools, os
 log, synced = os.open("mnt/dfs/log", os.O_WRONLY | os.O_CREAT), open("synced", "wb", 0)
 for number in itertools.takewhile(lambda _: not os.path.exists("stop"), itertools.count()):
     line = b"%999d\n" % number
-    os.write(log, line); os.fsync(log); synced.write(line)'"#;
+    try: os.pwrite(log, line, number * len(line))
+    except OSError as error:
+        if error.errno != errno.EIO: raise
+        os.pwrite(log, line, number * len(line))
+    os.fsync(log); synced.write(line)'"#;
+
+/// Starts a cluster without automatic snapshots. Each would end the writer's span, and a fault at that
+/// moment would need no replay.
+fn with_lasting_spans(machines: [&Machine; 3]) {
+    three_lines(machines);
+    machines[0].ok("dfs snapshot keep none");
+}
 
 fn until_synced(writer: &Machine, lines: u32) {
     writer.until(&format!("test $(wc -l < synced) -ge {lines}"));
@@ -34,7 +46,7 @@ mod waiting_as_root {
     #[test]
     fn the_commits_of_a_lost_machine_are_read_from_its_redo_block() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
-        three_lines([&a, &b, &c]);
+        with_lasting_spans([&a, &b, &c]);
         let writer = c.start(WRITER);
         until_synced(&c, 300);
         ["mount", "minion", "master"]
@@ -48,7 +60,7 @@ mod waiting_as_root {
     #[test]
     fn a_recovery_of_the_former_leader_keeps_the_commits() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
-        three_lines([&a, &b, &c]);
+        with_lasting_spans([&a, &b, &c]);
         let survivor = [&a, &b, &c]
             .into_iter()
             .find(|one| one.root().ends_with(leader(&a)))
@@ -67,7 +79,7 @@ mod waiting_as_root {
     #[test]
     fn a_replay_without_minions_is_an_alarm_and_refuses_a_snapshot() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
-        three_lines([&a, &b, &c]);
+        with_lasting_spans([&a, &b, &c]);
         let writer = c.start(WRITER);
         until_synced(&c, 300);
         c.ok("kill -STOP $(pgrep -P $(< run/dfs/mount.pid))");
@@ -85,7 +97,7 @@ mod waiting_as_root {
     #[test]
     fn a_file_with_one_copy_holds_up_no_other_file() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
-        three_lines([&a, &b, &c]);
+        with_lasting_spans([&a, &b, &c]);
         c.ok(
             "cd mnt/dfs; mkdir kept; dfs policy set kept --copies 3; dfs policy set . --copies 1
             echo text | dd of=kept/other conv=fsync",
@@ -103,7 +115,7 @@ mod waiting_as_root {
     #[test]
     fn a_database_continues_after_a_crash_of_the_serving_process() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
-        three_lines([&a, &b, &c]);
+        with_lasting_spans([&a, &b, &c]);
         let writer = c.start(WRITER);
         until_synced(&c, 300);
         let lines: u32 = c
