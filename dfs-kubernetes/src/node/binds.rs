@@ -20,7 +20,7 @@ use nix::{
 };
 use std::{
     fs,
-    io::{self, ErrorKind},
+    io::ErrorKind,
     os::fd::{AsRawFd, OwnedFd},
     path::{Component, Path},
     time::Duration,
