@@ -452,8 +452,8 @@ mod tests {
     use dfs_proto::{
         attr::Attr,
         block::{BlockPlace, Capability},
-        view::{self, Layout},
         extent::Extent,
+        view::{self, Layout},
     };
 
     /// The fetches of a file that has 100 bytes at each of these offsets in one block.
