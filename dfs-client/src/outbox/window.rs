@@ -124,7 +124,8 @@ impl Window {
     pub(crate) fn unapplied(&self, about: Option<InodeId>) -> Option<u64> {
         let queue = &self.lock().queue;
         match self.span() {
-            Span::Ending => Some(queue.last()),
+            // The last number may belong to a late change, which the window never applies.
+            Span::Ending => Some(queue.unapplied(None).unwrap_or(0)),
             Span::Open | Span::Closed => queue.unapplied(about),
         }
     }
@@ -285,5 +286,22 @@ impl Drop for Exclusion<'_> {
     fn drop(&mut self) {
         let leases = &mut self.window.lock().leases;
         self.inodes.iter().for_each(|inode| leases.readmit(*inode));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[test]
+    fn a_request_waits_for_the_end_of_a_span_but_not_for_a_late_change() {
+        let window = Window::after(7, Journal::default());
+        window.lock().queue.skip(0);
+        window.set_span(Span::Ending);
+        let mut waiting = Box::pin(window.applied(window.unapplied(None).unwrap()));
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+        window.set_span(Span::Closed);
+        assert_eq!(waiting.now_or_never(), Some(()));
     }
 }
