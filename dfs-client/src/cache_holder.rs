@@ -38,12 +38,23 @@ pub trait CacheHolder: Send + Sync + fmt::Debug {
         false
     }
 
-    /// Invalidates the attributes of `inodes`, and `names`, which are grouped by directory.
+    /// Invalidates the attributes of `inodes`, and `names`, which are grouped by directory. Names may
+    /// outlast the call, until [`CacheHolder::until_names_expired`] completes.
     fn forget_all(
         &self,
         inodes: Vec<InodeId>,
         names: Vec<(InodeId, Vec<Name>)>,
     ) -> BoxFuture<'static, ()>;
+
+    /// The names whose invalidation is under way. [`CacheHolder::forget`] waits for those that it concerns.
+    fn expiring_names(&self) -> Vec<(InodeId, Name)> {
+        Vec::new()
+    }
+
+    /// Completes when those names are no longer served.
+    fn until_names_expired(&self) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
 
     /// Invalidates an inode's attributes. Never waits.
     fn forget_attributes(&self, inode: InodeId);

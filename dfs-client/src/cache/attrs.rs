@@ -31,7 +31,12 @@ use dfs_proto::{
 };
 use lru::LruCache;
 use parking_lot::Mutex;
-use std::{collections::HashMap, num::NonZeroUsize, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    num::NonZeroUsize,
+    sync::Arc,
+    time::Duration,
+};
 
 /// The hard links of one file that a recall expires in the cache holder.
 const LINKS_MAX: usize = 16;
@@ -207,6 +212,17 @@ impl Attrs {
     /// Returns a directory and name of an inode, even if stale.
     pub(crate) fn place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
         self.inodes.lock().peek(&inode)?.granted.last().cloned()
+    }
+
+    /// Returns the existing inodes whose recall would concern one of these names of the cache holder.
+    pub(crate) fn behind(&self, places: &HashSet<(InodeId, Name)>) -> BTreeSet<InodeId> {
+        let inodes = self.inodes.lock();
+        let is_named = |known: &Known| known.granted.iter().any(|one| places.contains(one));
+        let named = inodes.iter().filter(|(_, known)| is_named(known));
+        let parents = places.iter().map(|(parent, _)| *parent);
+        let exists = |inode: &InodeId| inodes.peek(inode).is_none_or(|known| known.attr.links > 0);
+        let all = named.map(|(inode, _)| *inode).chain(parents);
+        all.filter(exists).collect()
     }
 
     /// Returns all cached inodes.

@@ -168,6 +168,15 @@ impl Core {
 
     /// Invalidates all names and attributes. The future completes when the cache holder has done so too.
     pub(crate) fn forget_names(&self) -> BoxFuture<'static, ()> {
+        let (begun, holder) = (self.begin_to_forget_names(), self.cache_holder.clone());
+        Box::pin(async move {
+            begun.await;
+            holder.until_names_expired().await;
+        })
+    }
+
+    /// Like [`Core::forget_names`], but names may still be expiring in the cache holder at the end.
+    pub(crate) fn begin_to_forget_names(&self) -> BoxFuture<'static, ()> {
         let (inodes, names) = {
             let _no_grants = self.gate.write();
             let known = (self.attrs.inodes(), self.attrs.names());

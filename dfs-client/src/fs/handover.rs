@@ -47,6 +47,7 @@ impl Dfs {
             session.window.end_span();
         }
         core.cache_holder.forget_all(inodes, names).await;
+        core.cache_holder.until_names_expired().await;
         handover
     }
 

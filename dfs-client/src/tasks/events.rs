@@ -14,7 +14,7 @@ use dfs_proto::{
 };
 use futures::future::{BoxFuture, Either, FutureExt, OptionFuture, join, join_all, select};
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     pin::pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -120,15 +120,12 @@ fn note_rewrites(core: &Core, events: &[Event]) {
     }
 }
 
-/// Does all work of these events, except waiting for the cache holder's names and attributes.
-/// Returns that wait, if any is left.
-async fn give_up(
+/// Processes the events that concern no lease. Returns the recalls, the shares, and whether all is recalled.
+async fn sort(
     core: &Core,
-    table: &Table,
-    (session, last): (&Session, u64),
+    session: &Session,
     events: Vec<Event>,
-    losses: &watch::Receiver<u64>,
-) -> Option<BoxFuture<'static, ()>> {
+) -> (Vec<Recall>, Vec<(InodeId, u64)>, bool) {
     let mut recalls = Vec::new();
     let mut shares = Vec::new();
     let mut all = false;
@@ -146,9 +143,25 @@ async fn give_up(
             Event::ForgetAll => {
                 core.grants.recall();
                 all = true;
-                recalls.extend(recalls_of_all(core, table).await);
             }
         }
+    }
+    (recalls, shares, all)
+}
+
+/// Does all work of these events, except waiting for the cache holder's names and attributes.
+/// Returns that wait, if any is left.
+async fn give_up<'a>(
+    core: &'a Core,
+    table: &Table,
+    (session, last): (&Session, u64),
+    events: Vec<Event>,
+    losses: &watch::Receiver<u64>,
+) -> Option<BoxFuture<'a, ()>> {
+    let (mut recalls, shares, all) = sort(core, session, events).await;
+    let sent = recalls.len();
+    if all {
+        recalls.extend(recalls_of_all(core, table).await);
     }
     if recalls.is_empty() && shares.is_empty() && !all {
         return None;
@@ -169,9 +182,11 @@ async fn give_up(
     if all {
         commit_all(core, table, (session, last)).await;
     }
-    let names = OptionFuture::from(all.then(|| core.forget_names()));
     let changed = recalls.iter().filter(|recall| recall.content);
     let changed: Vec<InodeId> = changed.map(|recall| recall.inode).collect();
+    let mut held = recalls.split_off(sent);
+    held.retain(|recall| !with_bytes.contains(&recall.inode));
+    let names = OptionFuture::from(all.then(|| forget_all_names(core, held)));
     let recalled_names = core.recalled(recalls, &with_bytes);
     let forgotten = names.then(|_| recalled_names).boxed();
     let recalled = HashSet::<InodeId>::from_iter(recalled);
@@ -199,6 +214,40 @@ async fn give_up(
         Either::Left(((), given_up)) => given_up.map(|()| None).await,
         Either::Right(((), forgotten)) => Some(forgotten),
     }
+}
+
+/// Invalidates all names and attributes, and settles the `held` files. Completes when a `ForgetAll` may be acknowledged.
+///
+/// The kernel expires a name only under its directory's lock. A change of this mount can hold that lock while it
+/// waits for another mount's acknowledgement, and that mount can be in the same state. The client therefore
+/// leases such names again instead of waiting. The recall of a later change then waits for them (L1).
+fn forget_all_names(core: &Core, held: Vec<Recall>) -> impl Future<Output = ()> {
+    let leased = async {
+        let mut pause = AHEAD_DELAY;
+        loop {
+            sleep(std::mem::replace(&mut pause, RECONNECT_INTERVAL)).await;
+            let places = HashSet::from_iter(core.cache_holder.expiring_names());
+            let inodes = Vec::from_iter(core.attrs.behind(&places));
+            let mut refused = BTreeSet::from_iter(&inodes);
+            for some in inodes.chunks(REVALIDATED_MAX) {
+                let reply = core.master.revalidate(some).await;
+                let granted = reply.iter().flat_map(|reply| &reply.answer);
+                granted.for_each(|attr| _ = refused.remove(&attr.inode));
+            }
+            if refused.is_empty() {
+                return;
+            }
+            tracing::debug!(?refused, "names in a locked directory get no lease");
+        }
+    };
+    let begun = core.begin_to_forget_names();
+    join(begun, core.cache_holder.forget(held, Vec::new())).then(|_| async {
+        tokio::select! {
+            biased;
+            () = core.cache_holder.until_names_expired() => {}
+            () = leased => {}
+        }
+    })
 }
 
 /// Blocks writes to the recalled open files, and merges the recalls of each. Also returns the inodes

@@ -32,6 +32,7 @@ use std::{
     collections::{HashMap, HashSet},
     fs::File,
     io,
+    iter::repeat,
     sync::{Arc, OnceLock},
     thread,
     time::Duration,
@@ -288,8 +289,18 @@ impl CacheHolder for Invalidator {
             let listed = names.iter().map(|(parent, _)| *parent).collect();
             shared.invalidate_listings(listed).await;
             (names.into_iter()).for_each(|(parent, names)| shared.expire(parent, names));
-            shared.until_expired(|_| true).await;
         })
+    }
+
+    fn expiring_names(&self) -> Vec<(InodeId, Name)> {
+        let jobs = self.shared.jobs.lock();
+        let places = |job: &Arc<Job>| Vec::from_iter(repeat(job.parent).zip(job.names.clone()));
+        jobs.iter().flat_map(places).collect()
+    }
+
+    fn until_names_expired(&self) -> BoxFuture<'static, ()> {
+        let shared = self.shared.clone();
+        Box::pin(async move { shared.until_expired(|_| true).await })
     }
 
     fn forget_attributes(&self, inode: InodeId) {

@@ -42,11 +42,14 @@ struct Kernel {
     /// Lookups share it, and the invalidation of a name needs it alone.
     directory: Arc<tokio::sync::RwLock<()>>,
     name_recalls: tokio::sync::Notify,
+    /// The names that a full invalidation has begun to expire.
+    expiring: Mutex<Vec<(InodeId, Name)>>,
 }
 
 impl CacheHolder for Kernel {
-    fn forget(&self, recalls: Vec<Recall>, _: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
-        if recalls.iter().all(|recall| recall.names.is_empty()) {
+    fn forget(&self, recalls: Vec<Recall>, places: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
+        let is_expiring = |place| self.expiring.lock().contains(place);
+        if recalls.iter().all(|recall| recall.names.is_empty()) && !places.iter().any(is_expiring) {
             return async {}.boxed();
         }
         self.name_recalls.notify_one();
@@ -81,8 +84,23 @@ impl CacheHolder for Kernel {
         self.is_truncating.load(SeqCst)
     }
 
-    fn forget_all(&self, _: Vec<InodeId>, _: Vec<(InodeId, Vec<Name>)>) -> BoxFuture<'static, ()> {
+    fn forget_all(
+        &self,
+        _: Vec<InodeId>,
+        all: Vec<(InodeId, Vec<Name>)>,
+    ) -> BoxFuture<'static, ()> {
+        for (parent, names) in all {
+            (self.expiring.lock()).extend(names.into_iter().map(|name| (parent, name)));
+        }
         async {}.boxed()
+    }
+
+    fn expiring_names(&self) -> Vec<(InodeId, Name)> {
+        self.expiring.lock().clone()
+    }
+
+    fn until_names_expired(&self) -> BoxFuture<'static, ()> {
+        self.directory.clone().write_owned().map(drop).boxed()
     }
 
     fn forget_attributes(&self, _: InodeId) {}
@@ -136,6 +154,31 @@ async fn two_clients_look_up_each_others_files_while_both_owe_an_invalidation() 
     }
     assert!(!change.is_finished(), "it waits for both invalidations");
     drop(locks);
+    change.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_directory_that_is_locked_in_a_failover_delays_only_the_changes_of_its_names() {
+    let mut cluster = Tapped::simulated().await;
+    let (ours, kernel) = connect(&cluster, 60 * SECOND).await;
+    let theirs = cluster.client().await;
+    let locked = mkdir(&theirs, InodeId::ROOT, "locked").await.unwrap();
+    ours.lookup(locked, &name("new")).await.unwrap_err();
+    super::behind::put(&theirs, locked, "open", b"bytes")
+        .await
+        .unwrap();
+    let page = ours.readdir(locked, 0, 1, true).await.unwrap();
+    let _open = open(&ours, page.entries[0].inode).await;
+    let lock = kernel.directory.clone().read_owned().await;
+    cluster.cluster.stop_master().await;
+    cluster.cluster.start_master().await;
+    let since = Instant::now();
+    mkdir(&theirs, InodeId::ROOT, "other").await.unwrap();
+    assert!(since.elapsed() < SECOND, "{:?}", since.elapsed());
+    let change = tokio::spawn(async move { mkdir(&theirs, locked, "new").await });
+    let recalled = timeout(PATIENCE, kernel.name_recalls.notified()).await;
+    assert!(recalled.is_ok() && !change.is_finished());
+    drop(lock);
     change.await.unwrap().unwrap();
 }
 
