@@ -1,6 +1,6 @@
 //! Puts a view into the frame that all views share, and serves the embedded assets.
 //!
-//! Each section keeps its position in every state, because the script patches the page by position.
+//! Each section keeps its position in every state, because the script patches sections by position.
 
 use crate::{
     location::{Location, View},
@@ -10,10 +10,10 @@ use crate::{
 };
 use dfs_host::{
     monitor::Reply,
-    report::{Health, health, moment},
+    report::{Health, advice, health, moment},
 };
 use dfs_proto::{
-    service::{Facts, GroupStatus},
+    service::{Alarm, Facts, GroupStatus},
     time::Timestamp,
 };
 use maud::{DOCTYPE, Markup, html};
@@ -74,8 +74,28 @@ pub fn render_failure(
     now: Timestamp,
 ) -> String {
     let verdict = health.map_or("unknown", Health::word);
-    let content = html! { (banner(verdict, sentence, next_step)) (views::masters(group)) };
+    let content = html! { (banner(verdict, sentence, next_step, None)) (views::masters(group)) };
     frame(location, verdict, now, content)
+}
+
+/// The document that replaces every view while no master leads. `alarms` are those of one master.
+pub fn render_leaderless(
+    location: &Location,
+    group: &GroupStatus,
+    alarms: &[Alarm],
+    now: Timestamp,
+) -> String {
+    let sentence = format!("failing: no master leads; {}.", group.margin());
+    let next_step = alarms.first().map_or(
+        format!("Start the silent masters with {}.", advice::start("master")),
+        |one| format!("{} {}", one.what, one.remedy),
+    );
+    render_failure(
+        location,
+        (Some(Health::Failing), &sentence, &next_step),
+        group,
+        now,
+    )
 }
 
 fn frame(location: &Location, verdict: &str, now: Timestamp, content: Markup) -> String {

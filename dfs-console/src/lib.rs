@@ -14,6 +14,6 @@ mod scene;
 mod verdict;
 mod views;
 
-pub use document::{asset, render, render_failure};
+pub use document::{asset, render, render_failure, render_leaderless};
 pub use location::{Location, View};
 pub use scene::{Private, Removed, Tree};

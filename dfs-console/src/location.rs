@@ -129,6 +129,14 @@ impl Location {
         Location::at(self.view, &[&self.path(), &b"/"[..], name].concat())
     }
 
+    /// The same view of the directory with only the first names.
+    pub fn above(&self, depth: usize) -> Location {
+        Location {
+            names: self.names[..depth].to_vec(),
+            ..Location::of(self.view)
+        }
+    }
+
     /// The directory's path from the root.
     pub fn path(&self) -> Vec<u8> {
         [b"/", &self.names.join(&b'/')[..]].concat()

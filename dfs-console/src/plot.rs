@@ -39,7 +39,7 @@ pub(crate) const THROUGHPUT: Measure = Measure {
 pub(crate) const OPERATIONS: Measure = Measure {
     units: &["per second", "thousand per second"],
     factor: 1000.0,
-    lines: &[("latest", |point| Some(point.rates()?.operations_per_s))],
+    lines: &[("rate", |point| Some(point.rates()?.operations_per_s))],
 };
 pub(crate) const RESPONSE: Measure = Measure {
     units: &["µs", "ms", "s"],

@@ -9,7 +9,7 @@ use dfs_host::report::{count, moment};
 use dfs_proto::{
     activity::{Period, Point, Series},
     name::Name,
-    service::{Condition, Facts, SnapshotEntry, Usage},
+    service::{Condition, Facts, RemovedName, RemovedNames, Usage},
     time::Timestamp,
 };
 use maud::{Markup, html};
@@ -76,8 +76,7 @@ impl Scene<'_> {
         html! {
             nav.trail aria-label="Directory" {
                 @for depth in 0..=names.len() {
-                    @let above = Location { names: names[..depth].to_vec(), ..Location::of(self.location.view) };
-                    a href=(above.href()) aria-current=[(depth == names.len()).then_some("location")] {
+                    a href=(self.location.above(depth).href()) aria-current=[(depth == names.len()).then_some("location")] {
                         @if let Some(name) = names[..depth].last() { (crate::parts::text(name)) } @else { "All files" }
                     }
                 }
@@ -92,6 +91,8 @@ pub struct Private<'a> {
     pub user_name: fn(u64) -> String,
     /// Spells the `dfs undo` of a path from the root.
     pub undo: &'a dyn Fn(&[u8]) -> String,
+    /// The command that starts the stopped daemons, in a cluster of `dfs up`.
+    pub up: Option<&'a str>,
     /// The directory of Space, or the reason why it cannot be counted.
     pub tree: Option<Result<Tree, String>>,
     /// The directory of History, or the reason why it cannot be read.
@@ -117,13 +118,19 @@ pub struct Tree {
     pub unreadable: u64,
 }
 
-/// The past of a directory.
+/// The past of a path.
 #[derive(Clone, Debug, Default)]
 pub struct Removed {
-    /// The removed names that a snapshot still has.
-    pub entries: Vec<SnapshotEntry>,
-    /// Whether the search has stopped before the last name.
-    pub is_partial: bool,
+    /// Whether a file or directory has the path now.
+    pub exists: bool,
+    /// The time of the first snapshot that has it there.
+    pub first_snapshot: Option<Timestamp>,
+    /// The removals of the path itself, or of the nearest missing directory above it.
+    pub own: Vec<RemovedName>,
+    /// The number of names in the path that those have had.
+    pub own_depth: usize,
+    /// The removals in a present directory. They have a next page if the search has stopped early.
+    pub inside: Option<RemovedNames>,
     /// The first present subdirectories.
     pub subdirectories: Vec<Name>,
     /// Whether there may be further ones.

@@ -157,6 +157,7 @@ calls! {
     SetCold { setting } ADMINISTRATORS.audit("cold", cold(*setting));
 
     HistoryAs { asker, subject } CLIENTS.relayed().asker(asker).uses(&mut subject.directory, Use::Read);
+    RemovedNames { asker, subject } CLIENTS.relayed().asker(asker).uses(&mut subject.directory, Use::Read);
     Removals { asker, subject } CLIENTS.relayed().asker(asker).uses(&mut subject.directory, Use::Read);
     // The request names no inode, and the master checks its whole path.
     Diff { asker } CLIENTS.relayed().asker(asker);

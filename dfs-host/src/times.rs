@@ -105,6 +105,25 @@ pub fn parse(text: &str, now: Timestamp) -> Result<RangeInclusive<Timestamp>, Ti
     }
 }
 
+/// Like [`parse`], but nine digits after the seconds name one instant, as [`utc_exact`] prints it.
+pub fn parse_exact(text: &str, now: Timestamp) -> Result<RangeInclusive<Timestamp>, TimeError> {
+    let second = parse(text, now)?;
+    let digits = text.split(|letter: char| !letter.is_ascii_digit());
+    let nanos = digits
+        .filter(|part| part.len() == 9)
+        .find_map(|part| part.parse().ok());
+    let exact = nanos.filter(|_| text.contains(':')).map(|nanos| Timestamp {
+        nanos,
+        ..*second.start()
+    });
+    Ok(exact.map_or(second, |exact| exact..=exact))
+}
+
+/// Formats an instant so that a command reads it the same in every time zone.
+pub fn utc_exact(time: Timestamp) -> String {
+    format!("{}.{:09}Z", moment(time).replace(' ', "T"), time.nanos)
+}
+
 /// Reads a time of day with its length in seconds, and its offset from UTC if it has one.
 fn clock(text: &str) -> Option<(NaiveTime, i64, Option<FixedOffset>)> {
     let with = |format, seconds| {
@@ -193,6 +212,7 @@ mod tests {
             let read = parse(&text, at(1_800_000_000, 0)).unwrap();
             assert_eq!(*read.start(), at(time.seconds, 0), "{text}");
         }
+        assert_eq!(parse_exact(&utc_exact(time), time).unwrap(), time..=time);
         assert!(parse("6M ago", time).is_err() && parse("30M ago", time).is_ok());
         assert!(local(at(i64::MAX, 0)).ends_with(" UTC"));
     }

@@ -6,7 +6,7 @@
 //! most the samples of one [`COPY_INTERVAL`].
 
 use crate::{activity, charts::Charts, leader::Leader, members::Member, service::overview};
-use dfs_console::{Location, asset, render, render_failure};
+use dfs_console::{Location, asset, render, render_failure, render_leaderless};
 use dfs_host::{
     monitor::Reply,
     report::{Health, advice},
@@ -28,6 +28,9 @@ use tokio::{runtime::Handle, time::sleep};
 const REUSE_FACTOR: u32 = 20;
 /// The longest reuse, in case the master stalled while rendering.
 const REUSE_MAX: Duration = Duration::from_secs(10);
+/// The wait for a leader while masters elect one, and the interval of its checks.
+const ELECTION: Duration = Duration::from_secs(4);
+const ELECTION_POLL: Duration = Duration::from_millis(100);
 /// The most addresses whose documents are reused.
 const CACHED_MAX: usize = 16;
 
@@ -43,70 +46,80 @@ impl Page {
     pub fn serve(
         &self,
         member: &Member,
-        leader: Option<Arc<Leader>>,
+        leader: impl Fn() -> Option<Arc<Leader>>,
         target: &str,
     ) -> Option<Reply> {
         let Some(location) = Location::parse(target) else {
             return asset(target);
         };
-        let fresh = || document(member, leader, &location);
-        Some(Reply::html(self.cached(&location, || member.now(), fresh)))
+        let until = member.now() + ELECTION;
+        loop {
+            let fresh = || document(member, leader(), &location);
+            if let Some(document) = self.cached(&location, || member.now(), fresh) {
+                return Some(Reply::html(document));
+            }
+            // An open page keeps its figures while it waits for the next leader.
+            if member.now() >= until.min(member.led_at() + ELECTION) {
+                return Some(Reply::html(without_facts(member, &location)));
+            }
+            Handle::current().block_on(async { sleep(ELECTION_POLL).await });
+        }
     }
 
     fn cached(
         &self,
         location: &Location,
         now: impl Fn() -> Duration,
-        render: impl FnOnce() -> String,
-    ) -> String {
+        render: impl FnOnce() -> Option<String>,
+    ) -> Option<String> {
         let (mut cache, start) = (self.cache.lock(), now());
         cache.retain(|(.., expiry)| start < *expiry);
         if let Some((_, document, _)) = cache.iter().find(|(known, ..)| known == location) {
-            return document.clone();
+            return Some(document.clone());
         }
-        let (document, end) = (render(), now());
+        let (document, end) = (render()?, now());
         let expiry = end + ((end - start) * REUSE_FACTOR).min(REUSE_MAX);
         cache.insert(0, (location.clone(), document.clone(), expiry));
         cache.truncate(CACHED_MAX);
-        document
+        Some(document)
     }
 }
 
-fn document(member: &Member, leader: Option<Arc<Leader>>, location: &Location) -> String {
-    let answer = Handle::current().block_on(overview::facts(member, leader, location.wanted()));
-    let (now, group) = (member.host.clock.wall(), member.status());
-    let (health, sentence, next_step) = match (answer, group.leader()) {
-        (Some(Ok(mut facts)), _) => {
+/// The view, unless no leader answers.
+fn document(member: &Member, leader: Option<Arc<Leader>>, location: &Location) -> Option<String> {
+    let answer = Handle::current().block_on(overview::facts(member, leader, location.wanted()))?;
+    let now = member.host.clock.wall();
+    Some(match answer {
+        Ok(mut facts) => {
             facts.conceal_names();
             facts.now.get_or_insert(now);
-            return render(location, &facts, None);
+            render(location, &facts, None)
         }
-        (Some(Err(error)), _) => (
-            Health::Failing,
-            format!("failing: the master cannot read its state: {error}."),
-            format!(
+        Err(error) => {
+            let sentence = format!("failing: the master cannot read its state: {error}.");
+            let step = format!(
                 "Check the master's disk, and see {}.",
                 advice::log("master")
-            ),
-        ),
-        (None, Some(leader)) => (
-            Health::Weakened,
-            format!(
-                "This master follows {}, but gets no verdict from it.",
-                group.name(leader)
-            ),
-            "The leader is busy. Run `dfs status`.".to_owned(),
-        ),
-        (None, None) => (
-            Health::Failing,
-            format!("failing: no master leads; {}.", group.margin()),
-            member.findings().first().map_or(
-                format!("Start the silent masters with {}.", advice::start("master")),
-                |one| format!("{} {}", one.what, one.remedy),
-            ),
-        ),
+            );
+            let verdict = (Some(Health::Failing), &*sentence, &*step);
+            render_failure(location, verdict, &member.status(), now)
+        }
+    })
+}
+
+fn without_facts(member: &Member, location: &Location) -> String {
+    let (now, group) = (member.host.clock.wall(), member.status());
+    let Some(leader) = group.leader().map(|one| group.name(one)) else {
+        return render_leaderless(location, &group, &member.findings(), now);
     };
-    render_failure(location, (Some(health), &sentence, &next_step), &group, now)
+    let sentence = format!("This master follows {leader}, but gets no verdict from it.");
+    let step = "The leader is busy. Run `dfs status`.";
+    render_failure(
+        location,
+        (Some(Health::Weakened), &sentence, step),
+        &group,
+        now,
+    )
 }
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -255,12 +268,13 @@ mod tests {
         let page = Page::default();
         let ask = |at_ms: u64, cost_ms: u64| {
             let clock = Cell::new(at_ms);
-            let render = || clock.replace(at_ms + cost_ms).to_string();
+            let render = || Some(clock.replace(at_ms + cost_ms).to_string());
             page.cached(
                 &Location::default(),
                 || Duration::from_millis(clock.get()),
                 render,
             )
+            .unwrap()
         };
         assert_eq!(ask(0, 100), "0");
         assert_eq!(ask(2000, 100), "0");

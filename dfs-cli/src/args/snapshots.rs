@@ -21,6 +21,10 @@ pub(crate) struct Undo {
     #[arg(long, value_name = "TIME", conflicts_with = "since")]
     pub(crate) at: Option<String>,
 
+    /// Take back the removal of this time, as `dfs history` lists it; an existing path gets the old one beside it
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["since", "at"])]
+    pub(crate) removed: Option<String>,
+
     /// Restore it under this name, in the same directory
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) new_name: Option<OsString>,

@@ -5,6 +5,7 @@
 
 mod counts;
 mod pages;
+mod removals;
 
 use crate::{
     args,

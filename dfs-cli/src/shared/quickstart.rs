@@ -14,7 +14,10 @@ use dfs_host::{
     folder::{self, FolderLock},
     settings::parse_name,
 };
-use dfs_proto::{checksum::Crc32c, wire::Remembered};
+use dfs_proto::{
+    checksum::Crc32c,
+    wire::{Address, Remembered},
+};
 use futures::future::try_join_all;
 use nix::unistd::geteuid;
 use std::{
@@ -86,6 +89,23 @@ impl Cluster {
             dir.unwrap_or_default(),
             shell_word(&self.data)
         )
+    }
+
+    /// The cluster whose master has this address.
+    pub(crate) fn behind(master: &Address) -> Option<Cluster> {
+        let socket = master.to_string();
+        let data = Path::new(socket.strip_prefix("unix:")?)
+            .ancestors()
+            .nth(2)?
+            .to_owned();
+        Some(Cluster { data }).filter(|cluster| cluster.owner().is_some())
+    }
+
+    /// The command that starts its stopped daemons.
+    pub(crate) fn up_command(&self) -> String {
+        let has_mount = self.data.join("run/mount.pid").exists();
+        let option = if has_mount { "" } else { " --no-mount" };
+        format!("dfs up {}{option}", self.as_arguments())
     }
 
     /// A daemon's address. Every local user could reach a port; `dfs init` adds ports with TLS.

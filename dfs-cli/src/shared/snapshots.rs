@@ -2,7 +2,7 @@
 //! removed.
 
 use super::{
-    admin::{Admin, this_user},
+    admin::{Admin, ask, this_user},
     failure::Failure,
     place::Place,
     text::{printable, shell_word},
@@ -16,7 +16,7 @@ use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
     name::Name,
-    service::{Asker, NamedSnapshot, Subject},
+    service::{Asker, NamedSnapshot, RemovedNames, Subject},
     time::Timestamp,
 };
 use std::{ops::RangeInclusive, os::unix::ffi::OsStrExt, path::Path};
@@ -43,7 +43,7 @@ pub(crate) struct Target {
 }
 
 /// Turns the error for a missing name into `None`.
-fn if_there(found: Result<Attr, Failure>) -> Result<Option<Attr>, Failure> {
+pub(crate) fn if_there(found: Result<Attr, Failure>) -> Result<Option<Attr>, Failure> {
     match found {
         Err(Failure::Refused {
             source: FsError::NotFound,
@@ -203,6 +203,25 @@ impl Target {
         Failure::NotUndone {
             path: self.shown.clone(),
             why: why.into(),
+        }
+    }
+}
+
+/// The removals of a subject. No page is fetched after `until`, and the result then has a `next`.
+pub(crate) async fn removed(
+    admin: &Admin,
+    (asker, subject): (&Asker, &Subject),
+    shown: &str,
+    until: Option<tokio::time::Instant>,
+) -> Result<RemovedNames, Failure> {
+    let mut found = RemovedNames::default();
+    loop {
+        let (asker, subject, after) = (asker.clone(), subject.clone(), found.next);
+        let page = ask!(admin, shown, removed_names(asker, subject, after)).await?;
+        found.all.extend(page.all);
+        found.next = page.next;
+        if found.next.is_none() || until.is_some_and(|until| tokio::time::Instant::now() >= until) {
+            return Ok(found);
         }
     }
 }

@@ -9,6 +9,11 @@ let paused = false;
 // `dfs console` appends a line that sets a path for this run alone.
 let home = "./";
 
+// A row is known by its command or link, so that a focused button never comes to copy another row's command.
+function key(node) {
+  return node.matches?.("tr, li, .action") ? node.querySelector(".command code, a")?.textContent : undefined;
+}
+
 // Changes only the differences, which preserves focus, selection and unfolded details.
 function patch(shown, fresh) {
   if (shown.isEqualNode(fresh)) return;
@@ -20,9 +25,16 @@ function patch(shown, fresh) {
     if (name !== "open" && !fresh.hasAttribute(name)) shown.removeAttribute(name);
   }
   for (const { name, value } of fresh.attributes) shown.setAttribute(name, value);
-  const [before, after] = [[...shown.childNodes], [...fresh.childNodes]];
-  before.forEach((child, index) => (after[index] ? patch(child, after[index]) : child.remove()));
-  shown.append(...after.slice(before.length));
+  const children = [...fresh.childNodes];
+  const keys = new Set(children.map(key));
+  for (const child of [...shown.childNodes]) if (key(child) && !keys.has(key(child))) child.remove();
+  // New rows are inserted around the others, because a moved node would lose the focus.
+  const left = [...shown.childNodes];
+  for (const child of children) {
+    if (left.length > 0 && key(left[0]) === key(child)) patch(left.shift(), child);
+    else shown.insertBefore(child, left[0] ?? null);
+  }
+  left.forEach((child) => child.remove());
 }
 
 async function refresh() {
@@ -66,5 +78,6 @@ pause.hidden = false;
 pause.addEventListener("click", () => {
   paused = !paused;
   pause.textContent = paused ? "Resume" : "Pause";
+  taken.classList.toggle("paused", paused);
 });
 schedule();

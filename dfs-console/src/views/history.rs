@@ -1,24 +1,29 @@
 //! The history: which snapshots and backups exist, what was removed from a directory, and how does it return?
 
 use crate::{
+    location::Location,
     parts::{badge, command, long_table, remark, section, table, text},
     scene::{Private, Removed, Scene},
 };
 use dfs_host::{
-    report::{Health, count, moment, shell_word, snapshot_time, span, thousands},
+    report::{Health, count, moment, shell_word, snapshot_time, span},
     settings::show_bytes,
+    times::utc_exact,
 };
 use dfs_proto::{
     attr::FileKind,
-    service::{Offsite, Retention},
+    name::NAME_BYTES_MAX,
+    service::{Offsite, RemovedName, Retention},
     time::Timestamp,
 };
 use maud::{Markup, html};
-use std::{cmp::Reverse, ffi::OsStr, os::unix::ffi::OsStrExt};
+use std::{cmp::Reverse, collections::BTreeMap, ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// The rows before a table's fold, and in all.
 const ROWS_SHOWN: usize = 8;
 const ROWS_MAX: usize = 200;
+/// The examples in a row of many names.
+const NAMES_SHOWN: usize = 3;
 
 pub(crate) fn history(scene: &Scene<'_>) -> Markup {
     html! {
@@ -40,31 +45,120 @@ pub(crate) fn history(scene: &Scene<'_>) -> Markup {
     }
 }
 
+/// The cells of one removal.
+fn row(
+    scene: &Scene<'_>,
+    private: &Private<'_>,
+    what: Markup,
+    one: &RemovedName,
+    undo: String,
+) -> Vec<Markup> {
+    vec![
+        what,
+        scene.ago(one.removed),
+        html! {
+            @if let Some((uid, program)) = &one.remover { (text((private.user_name)((*uid).into()))) " (" (text(program)) ")" }
+            @else { span.note { "not recorded" } }
+        },
+        command(&undo),
+    ]
+}
+
+fn describe(name: &[u8], one: &RemovedName) -> Markup {
+    let is_directory = one.attr.kind == FileKind::Directory;
+    html! { (text(name)) small { @if is_directory { "directory" } @else { (show_bytes(one.attr.size)) } } }
+}
+
+/// The undo of a removal at a path. It names the time unless the path alone selects that removal.
+fn undo(private: &Private<'_>, path: &Location, one: &RemovedName, is_only: bool) -> String {
+    let plain = (private.undo)(&path.path());
+    match is_only {
+        true => plain,
+        false => format!("{plain} --removed={}", utc_exact(one.removed)),
+    }
+}
+
+/// The removals in a directory, newest first. The many names of one command share a row.
+fn grouped(all: &[RemovedName]) -> Vec<Vec<&RemovedName>> {
+    let (mut commands, mut rows) = (BTreeMap::<u64, Vec<_>>::new(), Vec::new());
+    for one in all {
+        match one.command.filter(|_| one.is_only) {
+            Some(command) => commands.entry(command).or_default().push(one),
+            None => rows.push(vec![one]),
+        }
+    }
+    for names in commands.into_values() {
+        match names.len() > ROWS_SHOWN {
+            true => rows.push(names),
+            false => rows.extend(names.into_iter().map(|one| vec![one])),
+        }
+    }
+    rows.sort_by_key(|names| Reverse(names[0].removed));
+    rows
+}
+
 fn removed(scene: &Scene<'_>, private: &Private<'_>, found: &Removed) -> Markup {
-    let mut entries = Vec::from_iter(&found.entries);
-    entries.sort_by_key(|entry| Reverse(entry.removed));
-    let rows = entries.iter().take(ROWS_MAX).map(|entry| {
-        let (name, is_directory) = (entry.name.as_bytes(), entry.attr.kind == FileKind::Directory);
-        vec![
-            html! { (text(name)) small { @if is_directory { "directory" } @else { (show_bytes(entry.attr.size)) } } },
-            html! { @if let Some(at) = entry.removed { (scene.ago(at)) } },
-            html! {
-                @if let Some((uid, program)) = &entry.remover { (text((private.user_name)((*uid).into()))) " (" (text(program)) ")" }
-                @else { span.note { "not recorded" } }
-            },
-            command(&(private.undo)(&scene.location.below(name).path())),
-        ]
+    let here = scene.location;
+    let groups = grouped(found.inside.as_ref().map_or(&[], |page| &page.all));
+    let inside = groups.iter().take(ROWS_MAX).map(|names| match names[..] {
+        [one] => {
+            let name = one.name.as_bytes();
+            row(
+                scene,
+                private,
+                describe(name, one),
+                one,
+                undo(private, &here.below(name), one, one.is_only),
+            )
+        }
+        _ => {
+            let what = html! {
+                (count(names.len() as u64, "name"))
+                small { @for one in &names[..NAMES_SHOWN] { (text(one.name.as_bytes())) ", " } "…" }
+            };
+            row(
+                scene,
+                private,
+                what,
+                names[0],
+                undo(private, here, names[0], false),
+            )
+        }
     });
+    let path = here.above(found.own_depth);
+    let own = found.own.iter().take(ROWS_MAX);
+    let own = own.map(|one| {
+        row(
+            scene,
+            private,
+            describe(&path.path(), one),
+            one,
+            undo(private, &path, one, one.is_only),
+        )
+    });
+    let is_partial = groups.len() > ROWS_MAX
+        || found
+            .inside
+            .as_ref()
+            .is_some_and(|page| page.next.is_some());
+    let headings = |first| [first, "Removed", "By", "*To bring it back"];
     html! {
         ul.folders aria-label="Subdirectories" {
-            @for name in &found.subdirectories { li { a href=(scene.location.below(name.as_bytes()).href()) { (text(name.as_bytes())) "/" } } }
+            @for name in &found.subdirectories { li { a href=(here.below(name.as_bytes()).href()) { (text(name.as_bytes())) "/" } } }
             @if found.has_more_subdirectories { li.note { "and more: type a path above" } }
         }
-        @if entries.is_empty() && !found.is_partial { (remark("No snapshot has a file that was removed from this directory.")) }
-        @else { (long_table(&["Name", "Removed", "By", "*To bring it back"], ROWS_SHOWN, rows)) }
-        p.note {
-            @if found.is_partial || entries.len() > ROWS_MAX { "This list is incomplete. " code { "dfs history" } " prints all removed names." }
+        div { @if !found.own.is_empty() { (long_table(&headings("Removed path"), ROWS_SHOWN, own)) } }
+        div {
+            @if !groups.is_empty() { (long_table(&headings("Name"), ROWS_SHOWN, inside)) }
+            @else if found.own.is_empty() && !is_partial {
+                (remark(match (&found.inside, found.exists) {
+                    (Some(_), _) => "No snapshot has a file that was removed from this directory.",
+                    (None, true) => "No snapshot has a removed file of this name.",
+                    (None, false) => "Nothing has this path, and no snapshot has a removed file there. A path begins at the top of the file system, and omits the mount point.",
+                }))
+            }
         }
+        p.note { @if is_partial { "This list is incomplete. " code { "dfs history" } " prints all removed names." } }
     }
 }
 
@@ -119,29 +213,33 @@ fn snapshots(scene: &Scene<'_>) -> Markup {
     let Some(all) = &scene.facts.snapshots else {
         return scene.withheld("the snapshots");
     };
-    let private = (scene.private).filter(|private| matches!(private.removed, Some(Ok(_))));
+    let found = scene
+        .private
+        .and_then(|private| Some((private, private.removed.as_ref()?.as_ref().ok()?)));
     // The root has no parent that could take a copy.
-    let copy = |at: &[u8]| match private.zip(scene.location.names.last()) {
-        Some((private, name)) => {
-            let (at, copy) = (
-                shell_word(OsStr::from_bytes(at)),
-                shell_word(OsStr::from_bytes(&[name, &b".restored"[..]].concat())),
-            );
-            command(&format!(
-                "{} --at={at} --as={copy}",
-                (private.undo)(&scene.location.path())
-            ))
+    let copied = found.zip(scene.location.names.last());
+    let has_path = |at: Timestamp| {
+        copied.is_none_or(|((_, found), _)| found.first_snapshot.is_some_and(|first| first <= at))
+    };
+    let copy = |at: &[u8]| match copied {
+        Some(((private, _), name)) => {
+            // Each snapshot's copy has a name of its own.
+            let mut copy = [name, &b"."[..], at].concat();
+            copy.drain(..copy.len().saturating_sub(NAME_BYTES_MAX));
+            let [at, copy] = [at, &copy].map(|word| shell_word(OsStr::from_bytes(word)));
+            let undo = (private.undo)(&scene.location.path());
+            command(&format!("{undo} --at={at} --as={copy}"))
         }
         None => {
             html! { code { ".snapshot/" (text(at)) @for name in &scene.location.names { "/" (text(name)) } } }
         }
     };
-    let way = if scene.location.names.is_empty() || private.is_none() {
-        "*Where to find it in a mount's root"
-    } else {
-        "*To get a copy of this directory"
-    };
-    let named = scene.condition.named.all.iter().rev().map(|one| {
+    let way = copied.map_or(
+        "*Where to find it in a mount's root",
+        |_| "*To get a copy of this path",
+    );
+    let named = scene.condition.named.all.iter().rev();
+    let named = Vec::from_iter(named.filter(|one| has_path(one.time)).map(|one| {
         // People choose these names, so a page without a login omits them.
         let name = scene.private.map_or(&b"NAME"[..], |_| one.name.as_bytes());
         vec![
@@ -149,8 +247,11 @@ fn snapshots(scene: &Scene<'_>) -> Markup {
             scene.ago(one.named),
             copy(name),
         ]
-    });
-    let timed = all.times.iter().rev().take(ROWS_MAX).map(|at| {
+    }));
+    let mut times = Vec::from_iter(all.times.iter().rev().filter(|at| has_path(**at)));
+    // A time selects the last snapshot of its second.
+    times.dedup_by_key(|at| at.seconds);
+    let timed = times.iter().take(ROWS_MAX).map(|&at| {
         vec![
             html! { (moment(*at)) " UTC" },
             scene.ago(*at),
@@ -166,9 +267,9 @@ fn snapshots(scene: &Scene<'_>) -> Markup {
         p.summary {
             @if all.retention == Retention::NONE { "Automatic snapshots are off. " }
             @else { "dfs takes a snapshot in each minute with changes. It retains the last " (minutes) ", and one for each of " (count(hours.into(), "hour")) " and " (count(days.into(), "day")) ". " }
-            @if let Some(oldest) = all.times.first() { "There are " (thousands(all.times.len() as u64)) ", the oldest from " (scene.ago(*oldest)) "." }
+            @if let Some(oldest) = all.times.first() { "It has " (count(all.times.len() as u64, "snapshot")) " now, the oldest from " (scene.ago(*oldest)) "." }
         }
-        div id="named" { @if named.len() > 0 { (table(&["Named snapshot", "Taken", way], named)) } }
-        div { @if !all.times.is_empty() { (long_table(&["Snapshot", "Taken", way], ROWS_SHOWN / 2, timed)) } }
+        div id="named" { @if !named.is_empty() { (table(&["Named snapshot", "Taken", way], named)) } }
+        div { @if !times.is_empty() { (long_table(&["Snapshot", "Taken", way], ROWS_SHOWN / 2, timed)) } }
     }
 }

@@ -63,6 +63,19 @@ fn level(machine: &MachineStatus) -> Health {
     }
 }
 
+/// The state of a machine of which only some daemons answer.
+fn silent_parts(scene: &Scene<'_>, machine: &MachineStatus) -> Option<String> {
+    let masters = scene.facts.masters.iter().flat_map(|group| &group.masters);
+    let masters =
+        masters.filter(|one| machine.masters.contains_key(&one.member) && one.silent_ms.is_some());
+    let minions =
+        minions(scene, machine).filter(|one| one.liveness != Liveness::Alive || !one.confirmed);
+    let minions = minions.map(|one| format!("minion {}", one.minion));
+    let parts = Vec::from_iter(masters.map(|_| "master".to_owned()).chain(minions));
+    let is_partial = machine.presence == Presence::Partial && machine.away_ms.is_none();
+    (is_partial && !parts.is_empty()).then(|| format!("{} down", parts.join(" and ")))
+}
+
 /// The worst finding about a machine, its minions and their disks.
 fn trouble(scene: &Scene<'_>, machine: &MachineStatus) -> Health {
     let disks = minions(scene, machine).flat_map(|minion| {
@@ -128,7 +141,7 @@ fn list(scene: &Scene<'_>, machines: &[&MachineStatus]) -> Markup {
         let (load, own) = (load(scene, machine), Location { machine: Some(name.clone()), ..Location::of(View::Machines) });
         let cells = [
             html! {
-                a href=(own.href()) { (text(&name)) } " " (badge(level(machine), &state))
+                a href=(own.href()) { (text(&name)) } " " (badge(level(machine), &silent_parts(scene, machine).unwrap_or(state)))
                 @if let Some(load) = load { (stalled(load.waiting)) }
                 small { (roles) }
             },

@@ -6,35 +6,33 @@ use crate::{
     parts::{badge, bar},
     plot::{RESPONSE, THROUGHPUT, Window, plot},
     scene::Scene,
-    verdict::{alarms, banner, next_step},
+    verdict::{alarms, verdict},
 };
 use dfs_host::{
-    report::{Health, count, health, span, thousands},
+    report::{Health, count, span, thousands},
     settings::show_bytes,
 };
 use dfs_proto::{
     activity::{Period, Series},
     minion::Liveness,
-    service::{Condition, Status},
+    service::Status,
 };
 use maud::{Markup, html};
 
 pub(crate) fn overview(scene: &Scene<'_>) -> Markup {
-    let Condition { status, fleet, .. } = scene.condition;
-    let (health, sentence) = health(status, fleet);
     let (hour, points) = (
         Window::of(Period::Hour, scene.now.seconds),
         scene.points(Series::CLUSTER, Period::Hour),
     );
     html! {
-        (banner(health.word(), &sentence, &next_step(status, fleet)))
+        (verdict(scene))
         div.figures {
             (card("space", View::Space, "Space", space(scene)))
             (card("protection", View::History, "Last successes", protection(scene)))
             (card("machines", View::Machines, "Machines", machines(scene)))
-            (card("copies", View::Events, "Copies", copies(status)))
+            (card("copies", View::Events, "Copies", copies(&scene.condition.status)))
         }
-        (alarms(status, fleet))
+        (alarms(scene))
         div.charts.optional {
             @if scene.facts.charts.is_some() {
                 (growth::chart(scene))
@@ -52,9 +50,23 @@ fn card(id: &str, view: View, title: &str, content: Markup) -> Markup {
 fn space(scene: &Scene<'_>) -> Markup {
     let space = &scene.condition.status.space;
     let (free, total) = (space.bytes_free, space.bytes_total);
+    // `df` omits the files of other programs, and counts most old contents as free.
+    let all = scene
+        .condition
+        .status
+        .minions
+        .iter()
+        .flat_map(|one| &one.disks);
+    let (mut disks_used, mut disks_total) = (0u64, 0u64);
+    for disk in all.filter(|disk| disk.failed.is_none()) {
+        disks_used = disks_used.saturating_add(disk.bytes_total.saturating_sub(disk.bytes_free));
+        disks_total = disks_total.saturating_add(disk.bytes_total);
+    }
+    let percent = 100.0 * disks_used as f64 / disks_total.max(1) as f64;
     html! {
         p { span.figure { (show_bytes(free)) } " free of " (show_bytes(total)) }
-        div.failing[free == 0] { (bar(total.saturating_sub(free), total)) }
+        div.failing[free == 0] { (bar(disks_used, disks_total)) }
+        p.note { "The disks are " (percent.round()) " % full, with snapshots and the files of other programs." }
         p { (growth::forecast(scene).unwrap_or_default()) }
         @if let Some(all) = scene.facts.occupancy.filter(|all| all.full_quotas > 0) {
             p { a href="./space#quotas" { (badge(Health::Weakened, &count(all.full_quotas, "full quota"))) } }

@@ -205,7 +205,8 @@ impl Router {
         if !self.site.admits(request.uri().path()) {
             return error(
                 StatusCode::FORBIDDEN,
-                "Open the whole address that the command has printed.",
+                "This address is outdated or incomplete. `dfs console` prints a new one at each start. \
+                 With --secret-file FILE, it keeps its address, so that a bookmark works.",
             );
         }
         let (site, uri) = (Arc::clone(&self.site), request.uri().clone());

@@ -395,7 +395,7 @@ problems! {
         format!("No live minion has a copy of {} with old contents: an undo would return them unreadable.", count(number, "block")),
         match path {
             Some(path) => format!(
-                "If their minion is lost, run `sudo dfs forget --master {} {}` on a master's machine.",
+                "Start their minion. Only if it is lost for good, run `sudo dfs forget --master {} {}` on a master's machine.",
                 shell_word(master),
                 shell_word(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&path)),
             ),

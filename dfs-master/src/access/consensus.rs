@@ -186,6 +186,11 @@ impl Consensus for ConsensusService {
         Ok(self.member.further_addresses(self.member.id()))
     }
 
+    async fn leaderless(self, _: Context) -> Result<Option<std::time::Duration>, FsError> {
+        self.check()?;
+        Ok(*self.member.leaderless.lock())
+    }
+
     async fn shortage(self, _: Context) -> Result<Option<u64>, FsError> {
         self.check()?;
         Ok(self.member.room.lock().and_then(|room| room.shortage()))

@@ -408,7 +408,7 @@ impl Site for Monitor {
 
     fn page(&self, path: &str) -> Option<Reply> {
         self.page
-            .serve(&self.services.member, self.services.leader(), path)
+            .serve(&self.services.member, || self.services.leader(), path)
     }
 }
 

@@ -35,6 +35,9 @@ pub(super) async fn watch(leader: &Arc<Leader>, dials: bool) {
     let recording = async {
         // A new leader presumes all minions alive until then.
         sleep(leader.host.settings.suspect_after).await;
+        if let Err(error) = events::record_outage(leader).await {
+            tracing::debug!("the last outage is not recorded: {error}");
+        }
         loop {
             sleep(INTERVAL).await;
             // An event would stall a lone master whose disk hangs.

@@ -1,6 +1,6 @@
 //! The alarms about overdue exports and backups, and the notes, which leave the verdict alone.
 
-use crate::{leader::Leader, repair::retire::NAMES_MAX};
+use crate::{leader::Leader, minions::Member, repair::retire::NAMES_MAX};
 use dfs_host::report::Problem;
 use dfs_meta::{
     snapshots::space::path_of,
@@ -9,7 +9,7 @@ use dfs_meta::{
         txn::Rows,
     },
 };
-use dfs_proto::service::Alarm;
+use dfs_proto::{minion::Liveness, service::Alarm};
 use std::time::Duration;
 
 /// The kind and subject of the fact that the authority lacks an export.
@@ -85,6 +85,15 @@ pub(crate) fn alarms(leader: &Leader) -> impl Iterator<Item = Alarm> {
 
 /// The note about blocks without a good copy that only snapshots use. It names the first file.
 fn unreadable_past(leader: &Leader) -> Option<Alarm> {
+    // While all minions are off, every block is unreadable, and none is known to be lost.
+    let is_alive = |(_, member): (_, &Member)| member.liveness == Liveness::Alive;
+    leader
+        .minions
+        .roster
+        .lock()
+        .iter()
+        .any(is_alive)
+        .then_some(())?;
     let (number, block) = leader
         .repair
         .replicas

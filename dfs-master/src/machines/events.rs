@@ -4,11 +4,12 @@
 
 use super::{duties, mounts};
 use crate::{leader::Leader, repair::cold};
-use dfs_host::report::{count, kind, moment};
+use dfs_host::report::{count, kind, moment, span};
 use dfs_meta::{
     command::MachinesChange,
     machines::News,
     tables::{
+        level::{self, Level},
         rows::{Fact, FactsRow},
         txn::Rows,
     },
@@ -16,9 +17,16 @@ use dfs_meta::{
 use dfs_proto::{
     error::FsError,
     minion::Liveness,
-    service::{IdentityState, MasterRole, MountState, MountStatus, Status},
+    service::{IdentityState, MasterRole, MasterStatus, MountState, MountStatus, Status},
+    timing::OUTAGE_AFTER,
+    wire::within,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
+
+/// A master that is behind for longer after its start is worth an event.
+const CATCH_UP_MS: u64 = 5000;
+/// The timeout of a question to another master.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The facts by kind and subject.
 #[derive(Default)]
@@ -56,10 +64,14 @@ impl Facts {
         }
         let group = leader.member.status();
         for one in &group.masters {
-            let (name, place) = (
+            let (mut name, place) = (
                 group.name(one),
                 format!("at {}, build {}", one.address, one.build),
             );
+            // `dfs up` names its masters `master`, `master-2` and so on.
+            if !name.starts_with("master") {
+                name.insert_str(0, "master ");
+            }
             let state = match (one.silent_ms, one.role) {
                 (Some(_), _) => "is silent".to_owned(),
                 (None, MasterRole::Leader) => {
@@ -70,8 +82,8 @@ impl Facts {
             self.add(
                 "master",
                 one.member,
-                format!("master {name} {state}"),
-                format!("master {name} is removed"),
+                format!("{name} {state}"),
+                format!("{name} is removed"),
             );
         }
     }
@@ -147,6 +159,42 @@ fn alarm_key(kind: &str, subject: &str) -> (String, String) {
     ("alarm".to_owned(), format!("{kind}\t{subject}"))
 }
 
+/// The names of the masters that have just started, and so still fetch the changes of their absence.
+fn starting_masters(leader: &Leader) -> Vec<String> {
+    let (group, peers) = (leader.member.status(), leader.host.group.peers.all());
+    let has_just_started = |one: &&MasterStatus| {
+        (peers.get(&one.member)).is_some_and(|peer| peer.state.up_ms < CATCH_UP_MS)
+    };
+    let starting = group.masters.iter().filter(has_just_started);
+    starting.map(|one| group.name(one)).collect()
+}
+
+/// Logs the outage before this leadership, if there was one. Call this once.
+///
+/// A master that has just started cannot know it, and one that was cut off overstates it. So the shortest
+/// time counts that any master has been without a leader.
+pub(crate) async fn record_outage(leader: &Leader) -> Result<(), FsError> {
+    let mut shortest = *leader.member.leaderless.lock();
+    // A master that is_previous would close its link.
+    if level::has(&leader.reader.view_tables(), Level::LATEST)? {
+        for member in leader.host.group.peers.all().into_keys() {
+            if let Some(link) = leader.member.link_to(member).await
+                && let Ok(Ok(theirs)) = link.leaderless(within(ASK_TIMEOUT)).await
+            {
+                shortest = shortest.into_iter().chain(theirs).min();
+            }
+        }
+    }
+    let Some(length) = shortest.filter(|length| *length >= OUTAGE_AFTER) else {
+        return Ok(());
+    };
+    let length = span(length.as_secs() * 1000);
+    let text = format!("no master led for {length}, so programs waited");
+    let (key, end) = (("outage".to_owned(), String::new()), String::new());
+    let news = vec![(key.clone(), Some(Fact { text, end })), (key, None)];
+    leader.change_machines(MachinesChange::Facts(news)).await
+}
+
 /// Logs the changes since the last call of any leader.
 pub(crate) async fn record(leader: &Leader, status: &Status) -> Result<(), FsError> {
     let mut now = Facts::default();
@@ -157,7 +205,11 @@ pub(crate) async fn record(leader: &Leader, status: &Status) -> Result<(), FsErr
         .for_each(|one| now.of_mount(one));
     let stored = leader.reader.view_tables().row::<FactsRow>(())?;
     let mut stored = stored.unwrap_or_default().facts;
+    let starting = starting_masters(leader);
     for alarm in &status.alarms {
+        if alarm.label.kind == kind::MASTER_BEHIND && starting.contains(&alarm.label.subject) {
+            continue;
+        }
         let (subject, dead) = (&alarm.label.subject, kind::MINION_DEAD);
         // To a new leader, a dead minion is at first only silent.
         let is_dead = alarm.label.kind == kind::MINION_SILENT

@@ -89,13 +89,23 @@ impl Member {
         }
     }
 
+    /// The last time at which this master has seen a leader.
+    pub fn led_at(&self) -> Duration {
+        *self.led_at.lock()
+    }
+
     /// Decides whether this master campaigns. Never returns.
     pub(super) async fn watch_links(&self) {
         let (group, mut has_logged) = (&self.host.group, false);
+        let (mut has_had_leader, mut is_led) = (false, false);
         loop {
             let (now, links) = (self.now(), self.links());
-            if self.has_leader() {
-                *self.led_at.lock() = now;
+            let was_led = std::mem::replace(&mut is_led, self.has_leader());
+            if is_led {
+                let gap = now - std::mem::replace(&mut *self.led_at.lock(), now);
+                if std::mem::replace(&mut has_had_leader, true) && !was_led {
+                    *self.leaderless.lock() = Some(gap);
+                }
             }
             let is_clone = group.peers.is_copy.load(Ordering::Relaxed);
             let is_cut_off =

@@ -43,7 +43,7 @@ impl Member {
     }
 
     /// The link to a master that answers.
-    async fn link_to(&self, member: u32) -> Option<ConsensusClient> {
+    pub(crate) async fn link_to(&self, member: u32) -> Option<ConsensusClient> {
         let peers = &self.host.group.peers;
         let peer = peers.all().remove(&member)?;
         peers.link(peer.address(None, self.now())?).await.ok()

@@ -78,6 +78,8 @@ pub struct Member {
     pub polled: Mutex<BTreeMap<IdentityId, Duration>>,
     /// The last time at which a master served.
     pub(super) led_at: Mutex<Duration>,
+    /// The length of the time without a leader before the present one, unless that time began with the start.
+    pub leaderless: Mutex<Option<Duration>>,
     /// The last time at which a master without a log asked for a leader.
     pub awaited_at: Mutex<Option<Duration>>,
     /// Held while the file `masters` is written.
@@ -132,6 +134,7 @@ impl Member {
                 .into(),
             polled: Mutex::default(),
             led_at: Mutex::new(host.clock.monotonic()),
+            leaderless: Mutex::default(),
             host,
             secrets,
             trust: watch::Sender::new(None),

@@ -23,6 +23,8 @@ use std::{sync::Arc, time::Duration};
 
 /// The time after a failover in which placement waits for the minions to register.
 const REGISTRATION_WAIT: Duration = Duration::from_millis(500);
+/// The same for a verdict, which needs their first heartbeats. A follower's page waits 2 s for it.
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(1500);
 /// The interval between checks for those registrations.
 const REGISTRATION_POLL: Duration = Duration::from_millis(10);
 
@@ -84,13 +86,23 @@ impl Minions {
 
     /// Waits briefly after a failover until all minions have registered.
     pub(crate) async fn await_registrations(&self) {
-        let is_any_absent = || {
-            self.roster
-                .lock()
-                .iter()
-                .any(|(_, member)| self.is_absent(member))
-        };
-        while self.now() < self.serving_since + REGISTRATION_WAIT && is_any_absent() {
+        let is_absent = |member: &Member| self.is_absent(member);
+        self.outwait(REGISTRATION_WAIT, is_absent).await;
+    }
+
+    /// Waits briefly after a failover for each minion's first heartbeat. Until then the minion would count as
+    /// unusable, and its free space would be wrong.
+    pub(crate) async fn await_heartbeats(&self) {
+        if self.host.group.has_several_voters() {
+            let is_unheard = |member: &Member| member.heartbeats == 0;
+            self.outwait(HEARTBEAT_WAIT, is_unheard).await;
+        }
+    }
+
+    /// Waits while a minion `is_awaited`, but only in the first `time` of this leadership.
+    async fn outwait(&self, time: Duration, is_awaited: impl Fn(&Member) -> bool) {
+        let is_any_awaited = || self.roster.lock().iter().any(|(_, one)| is_awaited(one));
+        while self.now() < self.serving_since + time && is_any_awaited() {
             tokio::time::sleep(REGISTRATION_POLL).await;
         }
     }

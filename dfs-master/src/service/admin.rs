@@ -32,8 +32,8 @@ use dfs_proto::{
         DiffPage, DiffRequest, DirectorySpace, EVENTS_PER_ANSWER_MAX, Erasing, Eviction, Fact,
         Facts, Fleet, GroupStatus, Hindrances, Holders, LastCopies, Leave, LossCursor, LostFiles,
         Offsite, OffsiteChange, OffsiteDetails, PolicyStatus, QuotaRule, QuotaStatus, Removals,
-        Retention, SnapshotEntries, SnapshotSpace, Snapshots, Status, Subject, TablesCheck,
-        TablesCheckRequest, UndoAnswer, UndoRequest, UsagePart, UsageRequest, Wanted,
+        RemovedNames, Retention, SnapshotEntries, SnapshotSpace, Snapshots, Status, Subject,
+        TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest, UsagePart, UsageRequest, Wanted,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
@@ -126,9 +126,23 @@ impl Admin for AdminService {
         subject: Subject,
         after: Option<Name>,
     ) -> Result<Removals, FsError> {
-        let page = requests::list(&self.leader.snapshots, &asker, &subject, after).await?;
-        let removers = page.entries.iter().map(|one| one.remover.clone()).collect();
-        Ok((page, removers))
+        let page = requests::removed(&self.leader.snapshots, asker, subject, after).await?;
+        let (removers, next) = (
+            page.all.iter().map(|one| one.remover.clone()).collect(),
+            page.next,
+        );
+        let entries = page.all.into_iter().map(Into::into).collect();
+        Ok((SnapshotEntries { entries, next }, removers))
+    }
+
+    async fn removed_names(
+        self,
+        _: Context,
+        asker: Asker,
+        subject: Subject,
+        after: Option<Name>,
+    ) -> Result<RemovedNames, FsError> {
+        requests::removed(&self.leader.snapshots, asker, subject, after).await
     }
 
     async fn remover(self, _: Context, token: u64) -> Result<Option<u32>, FsError> {
@@ -262,9 +276,9 @@ impl Admin for AdminService {
         _: Context,
         asker: Asker,
         subject: Subject,
-        after: Option<Name>,
+        _: Option<Name>,
     ) -> Result<SnapshotEntries, FsError> {
-        requests::list(&self.leader.snapshots, &asker, &subject, after).await
+        requests::versions(&self.leader.snapshots, asker, subject).await
     }
 
     async fn undo_as(

@@ -378,7 +378,11 @@ impl AdminService {
         let (roster, snapshots) = (&leader.minions.roster, &leader.snapshots);
         match fact {
             Fact::Now => all.now = Some(leader.host.clock.wall()),
-            Fact::Condition => all.condition = Some(self.assess(false)?),
+            Fact::IsCurrent => all.is_current = Some(()),
+            Fact::Condition => {
+                leader.minions.await_heartbeats().await;
+                all.condition = Some(self.assess(false)?);
+            }
             Fact::Masters => all.masters = Some(leader.member.status()),
             Fact::MastersBehind => {
                 let masters = leader.member.status().masters.into_iter();
@@ -440,16 +444,9 @@ pub(crate) fn condition(
     member: &Member,
     leader: Option<&Arc<Leader>>,
 ) -> Option<Result<Condition, FsError>> {
-    match leader.cloned() {
-        Some(leader) => {
-            leader.is_viewed.store(true, Ordering::Relaxed);
-            Some(AdminService { leader }.assess(false))
-        }
-        None => {
-            let asking = facts(member, None, Wanted::only(&[Fact::Condition]));
-            Handle::current().block_on(asking)?.ok()?.condition.map(Ok)
-        }
-    }
+    let asking = facts(member, leader.cloned(), Wanted::only(&[Fact::Condition]));
+    let condition = Handle::current().block_on(asking)?.map(|all| all.condition);
+    condition.transpose()
 }
 
 /// The facts, or `None` if no leader answers.

@@ -63,7 +63,10 @@ fn prepare(
     let mut job = match unfinished {
         Some(job) => job,
         None => match aim(&view, &asker, &request)? {
-            Ok(aimed) => Job::new(asker, request, aimed),
+            Ok(aimed) => {
+                let scope = request.scope.logged();
+                Job::new(asker, UndoRequest { scope, ..request }, aimed)
+            }
             Err(refusal) => return Ok(Err(refusal)),
         },
     };
@@ -126,7 +129,7 @@ impl Runner<'_> {
 
     /// Pins the snapshots. Returns `false` if the name of a clone is in use.
     async fn pin(&self, asker: &Asker, request: UndoRequest, mode: Mode) -> Result<bool, FsError> {
-        let (snapshots, scope) = (self.snapshots, request.scope);
+        let (snapshots, scope) = (self.snapshots, request.scope.logged());
         let mut cloning = None;
         if let Mode::Clone(to) = mode {
             cloning = snapshots

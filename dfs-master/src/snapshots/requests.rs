@@ -23,7 +23,7 @@ use dfs_proto::{
     name::Name,
     service::{
         Alarm, Asker, CauseSpace, DiffPage, DiffRequest, DiffSide, Difference, DirectorySpace,
-        Erased, Erasing, RETAINED_MAX, Retention, SnapshotEntries, Subject,
+        Erased, Erasing, RETAINED_MAX, RemovedNames, Retention, SnapshotEntries, Subject,
     },
     time::Timestamp,
 };
@@ -88,31 +88,33 @@ pub(crate) async fn set_retention(
         .await
 }
 
-/// The versions of a name, or a page of a directory's removed names.
-pub(crate) async fn list(
+/// The versions of a name.
+pub(crate) async fn versions(
     snapshots: &SnapshotState,
-    asker: &Asker,
-    subject: &Subject,
-    mut after: Option<Name>,
+    asker: Asker,
+    Subject { directory, name }: Subject,
 ) -> Result<SnapshotEntries, FsError> {
-    let (asker, Subject { directory, name }) = (asker.clone(), subject.clone());
+    let name = name.ok_or_else(|| FsError::Invalid("only a name has versions".to_owned()))?;
+    let states =
+        move |reader: &Reader| query::states(&reader.view_tables(), &asker, directory, &name);
+    snapshots.scan(states).await
+}
+
+/// The removals of a name, or a page of those in a directory.
+pub(crate) async fn removed(
+    snapshots: &SnapshotState,
+    asker: Asker,
+    subject: Subject,
+    mut after: Option<Name>,
+) -> Result<RemovedNames, FsError> {
     let listed = snapshots.scan(move |reader| {
-        if let Some(name) = &name {
-            return query::states(&reader.view_tables(), &asker, directory, name);
-        }
-        let mut entries = Vec::new();
+        let mut all = Vec::new();
         loop {
-            after = query::removed(
-                &reader.view_tables(),
-                &asker,
-                directory,
-                after,
-                &mut entries,
-            )?;
+            after = query::removed(&reader.view_tables(), &asker, &subject, after, &mut all)?;
             // A page ends at a listed name, because the user may not be allowed to learn another.
-            if after.is_none() || !entries.is_empty() {
-                let next = after.and(entries.last().map(|last| last.name.clone()));
-                return Ok(SnapshotEntries { entries, next });
+            if after.is_none() || !all.is_empty() {
+                let next = after.and(all.last().map(|last| last.name.clone()));
+                return Ok(RemovedNames { all, next });
             }
         }
     });

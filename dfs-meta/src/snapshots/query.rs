@@ -16,15 +16,16 @@ use crate::{
         rows::{DirentRow, InodeRow, SnapshotsRow},
         snapshot::{SnapshotView, versions},
         txn::{Direction, Rows},
-        version::{Version, unstamped},
+        version::{End, Version, unstamped},
     },
 };
 use bytes::Bytes;
 use dfs_proto::{
+    change::{Remover, RemoverKind},
     error::FsError,
     id::InodeId,
     name::Name,
-    service::{Asker, SnapshotEntries, SnapshotEntry},
+    service::{Asker, RemovedName, SnapshotEntries, SnapshotEntry, Subject},
 };
 use std::ops::{Bound, ControlFlow, Range};
 
@@ -55,40 +56,84 @@ pub fn places(
     Ok(places)
 }
 
-/// Lists the names that a directory has lost after `after`, except those in use again. Returns the
-/// last name visited if more may follow. The user may not be allowed to learn that one.
+/// Lists the removals of a name, or those in a directory after `after`. Returns the last name visited if
+/// more may follow. The user may not be allowed to learn that one.
 pub fn removed(
     read: &impl Rows,
     asker: &Asker,
-    parent: InodeId,
+    subject: &Subject,
     mut after: Option<Name>,
-    entries: &mut Vec<SnapshotEntry>,
+    all: &mut Vec<RemovedName>,
 ) -> Result<Option<Name>, FsError> {
-    places(read, asker, parent)?;
+    let places = places(read, asker, subject.directory)?;
     let sight = Sight::new(read, asker)?;
+    if let Some(name) = &subject.name {
+        all.extend(removals_of(read, &sight, &places, name)?);
+        return Ok(None);
+    }
     for _ in 0..NAMES_MAX {
-        let Some(name) = tree::next_ended(read, parent, after.as_ref())? else {
+        let Some(name) = tree::next_ended(read, subject.directory, after.as_ref())? else {
             return Ok(None);
         };
-        if !read.has::<DirentRow>((parent, &name))?
-            && let Some(one) = tree::last_loss(read, (&sight.history, NOW), parent, &name)?
-            && let Some(old) = one.row(read)?
-            && sight.lists(read, one.snapshot.number, parent)?
-        {
-            let (snapshot, entry) = (one.snapshot.number, (parent, &name));
-            let is_open = sight.reads(read, snapshot, entry, (one.inode, &old), None)?;
-            let remover = one.remover().filter(|_| is_open);
-            entries.push(SnapshotEntry {
-                name: name.clone(),
-                attr: old.attr(one.inode),
-                snapshot: one.snapshot.time,
-                removed: Some(one.time),
-                remover: remover.map(|by| (by.uid, by.program.clone())),
-            });
-        }
+        all.extend(removals_of(read, &sight, &places, &name)?);
         after = Some(name);
+        if all.len() >= NAMES_MAX {
+            break;
+        }
     }
     Ok(after)
+}
+
+/// The losses of a name that a person may want back, newest first.
+///
+/// The last loss counts if the name is free. Any other one must be the removal of a directory, or by a
+/// process that writes no files, because programs remove and replace their own files all the time.
+fn removals_of(
+    read: &impl Rows,
+    sight: &Sight,
+    places: &[(InodeId, Range<u32>)],
+    name: &Name,
+) -> Result<Vec<RemovedName>, Damage> {
+    let present = tree::present(read, places[0].0, name)?.map(|(_, row)| row);
+    let (is_free, mut later) = (present.is_none(), Vec::from_iter(present));
+    let mut all = Vec::new();
+    for (directory, during) in places {
+        let last = during.end.saturating_sub(1);
+        for one in tree::removals(read, (&sight.history, last), *directory, name)? {
+            let (snapshot, entry) = (one.snapshot.number, (*directory, name));
+            let is_loss = during.contains(&snapshot) && one.is_loss(read, &sight.history)?;
+            let Some(old) = one.row(read)?.filter(|_| is_loss) else {
+                continue;
+            };
+            let is_by_hand = one
+                .remover()
+                .is_some_and(|by| by.kind != RemoverKind::Writer);
+            let is_wanted = later.is_empty()
+                || matches!(one.end, End::Removed(_)) && (old.is_directory() || is_by_hand);
+            // A later file of the name may be its restored copy.
+            if is_wanted
+                && !later.iter().any(|row| tree::is_back(row, &old))
+                && sight.lists(read, snapshot, *directory)?
+            {
+                let is_open = sight.reads(read, snapshot, entry, (one.inode, &old), None)?;
+                let remover = one.remover().filter(|_| is_open);
+                all.push(RemovedName {
+                    name: name.clone(),
+                    attr: old.attr(one.inode),
+                    snapshot: one.snapshot.time,
+                    removed: one.instant(),
+                    remover: remover.map(|by| (by.uid, by.program.clone())),
+                    command: remover.map(Remover::without_origin),
+                    is_only: false,
+                });
+            }
+            later.push(old);
+        }
+    }
+    if let [only] = &mut all[..] {
+        only.is_only = is_free && only.attr.btime == later[0].btime;
+    }
+    Ok(all)
 }
 
 /// The directory and inode that a name has in a snapshot, if the caller may learn it.
@@ -129,7 +174,6 @@ pub fn states(
                 attr: row.attr(inode),
                 snapshot: one.time,
                 removed: None,
-                remover: None,
             });
         }
     }

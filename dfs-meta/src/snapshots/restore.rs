@@ -171,7 +171,7 @@ pub(super) fn name_clone(
 /// Only an administrator's undo of removals may exceed a quota. Copies could multiply without end.
 fn growth(request: &UndoRequest) -> Growth {
     match (request.scope, request.user) {
-        (UndoScope::Latest | UndoScope::Since(_), None) => Growth::Counted,
+        (UndoScope::Latest | UndoScope::Since(_) | UndoScope::Removed(..), None) => Growth::Counted,
         (UndoScope::At(_), _) | (_, Some(_)) => Growth::Limited,
     }
 }

@@ -12,7 +12,12 @@ use crate::{
     },
     volumes::rows::is_dropped,
 };
-use dfs_proto::{change::Remover, id::InodeId, name::Name, time::Timestamp};
+use dfs_proto::{
+    change::Remover,
+    id::InodeId,
+    name::Name,
+    time::{NANOS_PER_SECOND, Timestamp},
+};
 use std::{
     cmp::Ordering,
     ops::{Bound, ControlFlow},
@@ -59,6 +64,13 @@ impl Removal {
             End::Removed(remover) => remover.as_ref(),
             End::Unknown | End::Renamed | End::Replaced => None,
         }
+    }
+
+    /// A time that no other removal of the name has. The tables have only seconds, so the number of the next
+    /// snapshot serves as the fraction.
+    pub(super) fn instant(&self) -> Timestamp {
+        let nanos = self.until % NANOS_PER_SECOND;
+        Timestamp { nanos, ..self.time }
     }
 
     /// The inode in the newest snapshot that has the entry.

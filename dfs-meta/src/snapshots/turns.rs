@@ -184,7 +184,7 @@ fn last_pin(txn: &Txn<'_>, job: &Job, planned: &UndoReport) -> Result<JobPin, Fs
             UndoScope::At(_) => {
                 pin.snapshots = time(snapshot).map(|_| vec![snapshot]).ok_or_else(expired)?
             }
-            UndoScope::Latest | UndoScope::Since(_) => pin
+            UndoScope::Latest | UndoScope::Since(_) | UndoScope::Removed(..) => pin
                 .snapshots
                 .retain(|one| *one >= snapshot || time(*one) >= Some(planned.snapshot)),
         }

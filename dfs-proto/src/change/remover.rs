@@ -31,7 +31,12 @@ impl Remover {
     /// Whether a [`Remover::command`] means the same command, whatever its origin.
     pub fn belongs_to(&self, command: u64) -> bool {
         self.command == command
-            || self.origin().is_some() && (self.command ^ command) >> Self::ORIGIN_BITS == 0
+            || self.origin().is_some() && self.without_origin() == command >> Self::ORIGIN_BITS
+    }
+
+    /// The part of [`Remover::command`] that all processes of the command share.
+    pub fn without_origin(&self) -> u64 {
+        self.command >> Self::ORIGIN_BITS
     }
 
     /// A digest of the programs that have started the process. It separates a build from a person.

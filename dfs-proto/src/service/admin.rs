@@ -4,7 +4,7 @@
 use super::{
     ClusterEvent, ColdRule, ColdSetting, Condition, DiffPage, DiffRequest, Erasing, Facts, Fleet,
     Hindrances, Holders, LastCopies, Leave, Offsite, OffsiteChange, OffsiteDetails, PolicyStatus,
-    QuotaRule, QuotaStatus, Removals, Status, UsagePart, UsageRequest, Wanted,
+    QuotaRule, QuotaStatus, Removals, RemovedNames, Status, UsagePart, UsageRequest, Wanted,
     snapshots::{Asker, Retention, SnapshotEntries, Snapshots, Subject, UndoAnswer, UndoRequest},
     usage::{CauseSpace, DirectorySpace, Eviction, SnapshotSpace},
 };
@@ -126,7 +126,7 @@ pub trait Admin {
     /// Retired.
     async fn retired_forget() -> Result<(), FsError>;
 
-    /// The versions of a name, or a page of a directory's removed names after `after`.
+    /// The versions of a name.
     async fn history_as(
         asker: Asker,
         subject: Subject,
@@ -268,7 +268,7 @@ pub trait Admin {
     /// The holders of an inode. It takes no lock from a silent mount.
     async fn holders(inode: InodeId, is_detailed: bool) -> Result<Holders, FsError>;
 
-    /// Like `history_as`, with the removers.
+    /// Like `removed_names`. Only a peer that is_previous sends it.
     async fn removals(
         asker: Asker,
         subject: Subject,
@@ -293,4 +293,12 @@ pub trait Admin {
 
     /// The wanted facts that the caller may see. New facts need no further call.
     async fn facts(wanted: Wanted) -> Result<Facts, FsError>;
+
+    /// The removals of a name, or a page of those in a directory after `after`. A caller first checks
+    /// [`Facts::is_current`].
+    async fn removed_names(
+        asker: Asker,
+        subject: Subject,
+        after: Option<Name>,
+    ) -> Result<RemovedNames, FsError>;
 }

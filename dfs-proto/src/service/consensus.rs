@@ -262,4 +262,7 @@ pub trait Consensus {
 
     /// The addresses that this master advertises after its first.
     async fn further_addresses() -> Result<Vec<String>, FsError>;
+
+    /// The length of this master's last time without a leader, if it has had a leader before that.
+    async fn leaderless() -> Result<Option<std::time::Duration>, FsError>;
 }

@@ -123,6 +123,8 @@ facts! {
     Administrator Detail Charts => charts: Vec<Frame>;
     /// The volumes of containers, ordered by path.
     Client Detail Volumes => volumes: Vec<VolumeStatus>;
+    /// Absent if the leader or a relaying mount is_previous, and would close the link on a newer call.
+    Anyone Detail IsCurrent => is_current: ();
 }
 
 named! {

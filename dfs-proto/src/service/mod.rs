@@ -63,10 +63,10 @@ pub use rules::{
 };
 pub use snapshots::{
     Asker, Erased, Erasing, Forgotten, Listed, NAME_CACHED, NAMED_MAX, NamedSnapshot,
-    NamedSnapshots, NotARetention, PINNED_MAX, RETAINED_MAX, Removals, Retention, SnapshotAnswer,
-    SnapshotDirectory, SnapshotEntries, SnapshotEntry, SnapshotName, SnapshotQuery,
-    SnapshotRequest, Snapshots, Subject, UndoAnswer, UndoNotes, UndoRefusal, UndoReport,
-    UndoRequest, UndoScope, UndoState,
+    NamedSnapshots, NotARetention, PINNED_MAX, RETAINED_MAX, Removals, RemovedName, RemovedNames,
+    Retention, SnapshotAnswer, SnapshotDirectory, SnapshotEntries, SnapshotEntry, SnapshotName,
+    SnapshotQuery, SnapshotRequest, Snapshots, Subject, UndoAnswer, UndoNotes, UndoRefusal,
+    UndoReport, UndoRequest, UndoScope, UndoState,
 };
 pub use status::{Alarm, AlarmLabel, MinionStatus, RepairProgress, SessionStatus, Status};
 pub use trust::{

@@ -162,13 +162,49 @@ pub struct SnapshotEntry {
     pub snapshot: Timestamp,
     /// When the name was removed, in a list of removed names.
     pub removed: Option<Timestamp>,
-    /// The user and program of that removal, if the caller may read the file. Only [`Removals`] sends them.
-    #[serde(skip)]
-    pub remover: Option<(u32, String)>,
 }
 
-/// A page, and the [`SnapshotEntry::remover`] of each entry.
+/// A page, and the [`RemovedName::remover`] of each entry, for a command of the previous release.
 pub type Removals = (SnapshotEntries, Vec<Option<(u32, String)>>);
+
+/// A removal that an undo can take back.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RemovedName {
+    /// The name.
+    pub name: Name,
+    /// The attributes in the newest snapshot that has the name.
+    pub attr: Attr,
+    /// The time of that snapshot.
+    pub snapshot: Timestamp,
+    /// The time of the removal, which selects it in [`UndoScope::Removed`].
+    pub removed: Timestamp,
+    /// The user and the program, if the caller may read the file.
+    pub remover: Option<(u32, String)>,
+    /// A number that all removals of one command share, under the same condition.
+    pub command: Option<u64>,
+    /// Whether the name is free and has no other removal, so that an undo needs no time.
+    pub is_only: bool,
+}
+
+/// A page of removals, in the byte order of their names. Those of one name begin with the newest.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RemovedNames {
+    /// The removals.
+    pub all: Vec<RemovedName>,
+    /// The name after which the next page begins; `None` on the last page.
+    pub next: Option<Name>,
+}
+
+impl From<RemovedName> for SnapshotEntry {
+    fn from(one: RemovedName) -> SnapshotEntry {
+        SnapshotEntry {
+            name: one.name,
+            attr: one.attr,
+            snapshot: one.snapshot,
+            removed: Some(one.removed),
+        }
+    }
+}
 
 /// A page of a directory's removed names, or all versions of one name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -188,6 +224,19 @@ pub enum UndoScope {
     Since(Timestamp),
     /// A copy from the last snapshot at or before this time.
     At(Timestamp),
+    /// Like `Latest`, for the last removal from the first time to the second. A directory's contents
+    /// count only with their own names, and not with those further down.
+    Removed(Timestamp, Timestamp),
+}
+
+impl UndoScope {
+    /// The scope in the log, where the job's aim already names the chosen removal.
+    pub fn logged(self) -> UndoScope {
+        match self {
+            UndoScope::Removed(..) => UndoScope::Latest,
+            other => other,
+        }
+    }
 }
 
 /// A request to restore files.

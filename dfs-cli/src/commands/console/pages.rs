@@ -1,13 +1,15 @@
 //! [`Pages`]: fetches all that a view needs from the present leader.
 
-use super::counts::Counts;
+use super::{counts::Counts, removals};
 use crate::shared::{
-    admin::{Admin, ask, if_offered, retry::Retry, this_user},
+    admin::{Admin, ask, if_offered, leader, retry::Retry},
     failure::Failure,
+    keyring::keyring_for,
     place::{Masters, Place},
-    text::{printable, shell_word, user_name},
+    quickstart,
+    text::{shell_word, user_name},
 };
-use dfs_console::{Location, Private, Removed, View, render, render_failure};
+use dfs_console::{Location, Private, Removed, View, render, render_failure, render_leaderless};
 use dfs_host::{
     clock::{Clock, SystemClock},
     report::Health,
@@ -15,9 +17,8 @@ use dfs_host::{
 use dfs_proto::{
     attr::FileKind,
     id::InodeId,
-    name::Name,
-    service::{Asker, GroupStatus, Subject},
-    view::{ENTRIES_PER_ANSWER_MAX, Limits},
+    service::{Alarm, GroupStatus},
+    view::Limits,
 };
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt, path::Path, time::Duration};
 use tokio::time::{Instant, timeout};
@@ -31,8 +32,16 @@ const FAILURE_REUSED: Duration = Duration::from_millis(200);
 /// A refresh reuses the removed names for this multiple of the time that their search took.
 const REUSE_FACTOR: u32 = 100;
 
-/// The verdict if one is known, its sentence, and the next step.
-type Failed = (Option<Health>, &'static str, String);
+/// The time for the description of a group without a leader, which follows the wait for an election.
+const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reason why there is no view.
+enum Failed {
+    /// The verdict if one is known, its sentence, and the next step.
+    Unanswered(Option<Health>, &'static str, String),
+    /// The masters as one of them sees them, and its alarms.
+    Leaderless(GroupStatus, Vec<Alarm>),
+}
 
 /// The console's link and its remembered results.
 pub(super) struct Pages {
@@ -41,13 +50,15 @@ pub(super) struct Pages {
     admin: Option<Admin>,
     /// The start of each command to copy, with this console's identity.
     dfs: String,
+    /// The command that starts the stopped daemons of a cluster of `dfs up`.
+    up: Option<String>,
     /// Whether the user has no key, so that a mount relays all requests.
     is_relayed: bool,
     /// The last failure with its time. The requests that have waited behind it share it.
     failure: Option<(Failed, Instant)>,
     counts: Counts,
-    /// The last list of removed names, with its directory and expiry.
-    removed: Option<(InodeId, Removed, Instant)>,
+    /// The last list of removed names, with its path and expiry.
+    removed: Option<(Vec<u8>, Removed, Instant)>,
 }
 
 impl Pages {
@@ -59,7 +70,9 @@ impl Pages {
         };
         let identity = identity.and_then(|folder| std::path::absolute(folder).ok());
         let identity = identity.map(|folder| format!(" --identity {}", shell_word(folder)));
+        let cluster = quickstart::Cluster::behind(&admin.address);
         Pages {
+            up: cluster.map(|cluster| format!("{sudo}{}", cluster.up_command())),
             masters: admin.masters.clone(),
             is_relayed: admin.relayed.is_some(),
             admin: Some(admin),
@@ -83,13 +96,31 @@ impl Pages {
                 Err(failed) => (failed, Instant::now()),
             },
         };
-        let ((health, sentence, why), _) = self.failure.insert(failure);
-        render_failure(
-            location,
-            (*health, sentence, why),
-            &GroupStatus::default(),
-            SystemClock.wall(),
-        )
+        let now = SystemClock.wall();
+        match &self.failure.insert(failure).0 {
+            Failed::Unanswered(health, sentence, why) => render_failure(
+                location,
+                (*health, sentence, why),
+                &GroupStatus::default(),
+                now,
+            ),
+            Failed::Leaderless(group, alarms) => render_leaderless(location, group, alarms, now),
+        }
+    }
+
+    /// Describes the group, if a master answers and none leads.
+    async fn leaderless(&self) -> Option<Failed> {
+        let keyring = keyring_for(self.masters.addresses.first()?);
+        let known = leader::known(&self.masters, keyring);
+        let group = leader::describe_any(keyring, &known).await?;
+        let answering = group.masters.iter().find(|one| one.silent_ms.is_none());
+        let address = answering
+            .filter(|_| group.leader().is_none())?
+            .address
+            .parse()
+            .ok()?;
+        let alarms = leader::findings(keyring, &address).await.alarms;
+        Some(Failed::Leaderless(group, alarms))
     }
 
     async fn fetch(&mut self, location: &Location) -> Result<String, Failed> {
@@ -104,17 +135,36 @@ impl Pages {
             Ok(document)
         };
         let failing = Some(Health::Failing);
-        Err(match timeout(DOCUMENT_TIMEOUT, Retry::FAILOVERS.run(attempt)).await {
+        let (health, sentence, why) = match timeout(DOCUMENT_TIMEOUT, Retry::FAILOVERS.run(attempt))
+            .await
+        {
             Ok(Ok(document)) => return Ok(document),
             _ if self.is_relayed => (
                 None,
                 "The console gets no answer through this machine's mount.",
-                "The mount may be down, or cut off from the masters. `dfs mounts` shows its state.".to_owned(),
+                "The mount may be down, or cut off from the masters. `dfs mounts` shows its state."
+                    .to_owned(),
             ),
-            Ok(Err(failure)) if failure.cause().is_none() => (None, "The console cannot read the cluster.", failure.to_string()),
-            Ok(Err(failure)) => (failing, "The console reaches no leading master.", failure.to_string()),
-            Err(_) => (failing, "The leading master does not answer in time.", "Run `dfs status`.".to_owned()),
-        })
+            Ok(Err(failure)) if failure.cause().is_none() => (
+                None,
+                "The console cannot read the cluster.",
+                failure.to_string(),
+            ),
+            Ok(Err(failure)) => match timeout(DESCRIPTION_TIMEOUT, self.leaderless()).await {
+                Ok(Some(leaderless)) => return Err(leaderless),
+                _ => (
+                    failing,
+                    "The console reaches no leading master.",
+                    failure.to_string(),
+                ),
+            },
+            Err(_) => (
+                failing,
+                "The leading master does not answer in time.",
+                "Run `dfs status`.".to_owned(),
+            ),
+        };
+        Err(Failed::Unanswered(health, sentence, why))
     }
 
     async fn view(&mut self, admin: &Admin, location: &Location) -> Result<String, Failure> {
@@ -142,7 +192,10 @@ impl Pages {
                 });
             }
             View::History => {
-                removed = Some(explained(self.removed(admin, &place, location).await)?)
+                removed = Some(match self.removed(admin, location).await {
+                    Err(failure) if failure.cause().is_some() => return Err(failure),
+                    found => found.map_err(|failure| format!("{failure}.")),
+                });
             }
             _ => {}
         }
@@ -153,32 +206,25 @@ impl Pages {
             Some(&Private {
                 user_name,
                 undo,
+                up: self.up.as_deref(),
                 tree,
                 removed,
             }),
         ))
     }
 
-    async fn removed(
-        &mut self,
-        admin: &Admin,
-        place: &Place,
-        location: &Location,
-    ) -> Result<Removed, Failure> {
-        let (directory, began) = (directory(admin, place).await?, Instant::now());
+    async fn removed(&mut self, admin: &Admin, location: &Location) -> Result<Removed, Failure> {
+        let (path, began) = (location.path(), Instant::now());
         if let Some((known, removed, expiry)) = &self.removed
             && location.is_refresh
-            && *known == directory
+            && *known == path
             && began < *expiry
         {
             return Ok(removed.clone());
         }
-        let removed = search(admin, directory, location).await?;
-        self.removed = Some((
-            directory,
-            removed.clone(),
-            began + (began.elapsed() * REUSE_FACTOR).min(Duration::from_mins(1)),
-        ));
+        let removed = removals::search(admin, location).await?;
+        let reuse = (began.elapsed() * REUSE_FACTOR).min(Duration::from_mins(1));
+        self.removed = Some((path, removed.clone(), began + reuse));
         Ok(removed)
     }
 
@@ -221,59 +267,5 @@ fn explained<T>(result: Result<T, Failure>) -> Result<Result<T, String>, Failure
                 "{failure}. A path begins at the top of the file system, and omits the mount point."
             )
         })),
-    }
-}
-
-/// No further page is fetched after this time.
-const SEARCH_MAX: Duration = Duration::from_millis(500);
-/// The most links to subdirectories. The view has a field for other paths.
-const SUBDIRECTORIES_MAX: usize = 40;
-
-/// Searches with the same rights as `dfs history`.
-pub(super) async fn search(
-    admin: &Admin,
-    directory: InodeId,
-    location: &Location,
-) -> Result<Removed, Failure> {
-    let (shown, until) = (printable(&location.path()), Instant::now() + SEARCH_MAX);
-    let path = location
-        .names
-        .iter()
-        .filter_map(|name| Name::new(name).ok())
-        .collect();
-    let asker = Asker {
-        user: this_user(),
-        path,
-        ..Asker::privileged()
-    };
-    let listing = ask!(admin, &shown, list(directory, 0, ENTRIES_PER_ANSWER_MAX)).await?;
-    let below = listing
-        .entries
-        .into_iter()
-        .filter(|entry| entry.kind == FileKind::Directory);
-    let mut found = Removed {
-        subdirectories: below.map(|entry| entry.name).collect(),
-        ..Removed::default()
-    };
-    found.has_more_subdirectories =
-        !listing.complete || found.subdirectories.len() > SUBDIRECTORIES_MAX;
-    found.subdirectories.sort();
-    found.subdirectories.truncate(SUBDIRECTORIES_MAX);
-    let mut after = None;
-    loop {
-        let subject = Subject {
-            directory,
-            name: None,
-        };
-        let (mut page, removers) =
-            ask!(admin, &shown, removals(asker.clone(), subject, after)).await?;
-        for (entry, remover) in page.entries.iter_mut().zip(removers) {
-            entry.remover = remover;
-        }
-        found.entries.append(&mut page.entries);
-        (found.is_partial, after) = (page.next.is_some(), page.next);
-        if after.is_none() || Instant::now() >= until {
-            return Ok(found);
-        }
     }
 }

@@ -50,6 +50,19 @@ const fn greeting(service: ServiceKind) -> Greeting {
     }
 }
 
+/// The named masters, and then the others that this machine remembers of their group.
+pub(crate) fn known(masters: &Masters, keyring: &Keyring) -> Vec<Address> {
+    let listed = &masters.addresses;
+    let identities = keyring
+        .folder()
+        .into_iter()
+        .chain([paths::identity(Role::Client)]);
+    let group = Remembered::find(listed, &Vec::from_iter(identities));
+    let remembered = group.into_iter().flat_map(|group| group.masters);
+    let further = remembered.filter(|address| !listed.contains(address));
+    listed.iter().cloned().chain(further).collect()
+}
+
 /// Connects to the admin service within `patience`. Also returns the time that an election has taken.
 pub(super) async fn dial(
     masters: &Masters,
@@ -57,19 +70,12 @@ pub(super) async fn dial(
     patience: Duration,
 ) -> Result<(Address, Link, Duration), Failure> {
     let listed = &masters.addresses;
-    let identities: Vec<_> = keyring
-        .folder()
-        .into_iter()
-        .chain([paths::identity(Role::Client)])
-        .collect();
-    let remembered = Remembered::find(listed, &identities).map(|group| group.masters);
     let mut search = Search {
         keyring,
-        known: listed.clone(),
+        known: known(masters, keyring),
         followers: Vec::new(),
         errors: Vec::new(),
     };
-    search.learn(remembered.unwrap_or_default());
     let started = Instant::now();
     loop {
         let until = Instant::now() + patience;
@@ -349,6 +355,17 @@ impl Admin {
             (None, Some(why)) => Err(Failure::Untrusted(why.clone())),
             (None, None) => self.answer("status", Ok(Err(FsError::Denied(why.to_owned())))),
         }
+    }
+
+    /// Fails unless the leader and any relaying mount know the calls of this release.
+    pub(crate) async fn require_current(&self) -> Result<(), Failure> {
+        let facts = self
+            .facts(Wanted::only(&[Fact::IsCurrent]), PAGE_TIMEOUT)
+            .await?;
+        let why = "this needs the masters and this machine's mount to run this release: finish the upgrade";
+        facts
+            .is_current
+            .ok_or_else(|| Failure::Declined(why.to_owned()))
     }
 
     /// The time that `--timeout` leaves for the first reply.

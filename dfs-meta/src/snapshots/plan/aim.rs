@@ -24,7 +24,10 @@ use dfs_proto::{
     service::{Asker, UndoRefusal, UndoRequest, UndoScope},
     time::{Timestamp, as_of},
 };
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::BTreeMap,
+    ops::{Range, RangeInclusive},
+};
 
 /// Removals without a known command count as one, unless more seconds than this separate them.
 const PAUSE_SECONDS: i64 = 2;
@@ -79,6 +82,7 @@ pub fn aim<V: Rows>(
     Ok(match (&request.subject.name, request.scope) {
         (Some(name), scope) => search.named(&places, name, scope)?,
         (None, UndoScope::Latest) => search.last_command(directory)?,
+        (None, UndoScope::Removed(first, last)) => search.command_in(directory, first..=last)?,
         (None, UndoScope::Since(_)) => Ok((Aim::Since, None)),
         (None, UndoScope::At(time)) => Err(UndoRefusal::NotInSnapshot(time)),
     })
@@ -127,12 +131,12 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
         Ok(aim.ok_or(UndoRefusal::NotInSnapshot(found.time)))
     }
 
-    /// The last loss of a name from a second on. A directory that was always empty does not hide an earlier one.
+    /// The last loss of a name in these times. A directory that was always empty does not hide an earlier one.
     fn last_loss(
         &self,
         places: &Places,
         name: &Name,
-        since: i64,
+        times: &RangeInclusive<Timestamp>,
     ) -> Result<Option<(InodeId, Removal)>, Damage> {
         let (history, mut found) = (&self.sight.history, Vec::new());
         for (directory, during) in places {
@@ -142,7 +146,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
                     .row::<InodeRow>(one.inode)?
                     .is_none_or(|row| row.links == 0);
                 if during.contains(&one.snapshot.number)
-                    && one.time.seconds >= since
+                    && times.contains(&one.instant())
                     && (is_gone || one.is_loss(read, history)?)
                     && self.sight.lists(read, one.snapshot.number, *directory)?
                 {
@@ -159,18 +163,25 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
     }
 
     fn named(&self, places: &Places, name: &Name, scope: UndoScope) -> Result<Aimed, Damage> {
-        let since = match scope {
-            UndoScope::Since(time) => time.seconds,
-            UndoScope::Latest | UndoScope::At(_) => i64::MIN,
+        let from = |seconds| {
+            Timestamp { seconds, nanos: 0 }..=Timestamp {
+                seconds: i64::MAX,
+                nanos: 0,
+            }
         };
-        let Some((directory, one)) = self.last_loss(places, name, since)? else {
+        let times = match scope {
+            UndoScope::Since(time) => from(time.seconds),
+            UndoScope::Removed(first, last) => first..=last,
+            UndoScope::Latest | UndoScope::At(_) => from(i64::MIN),
+        };
+        let Some((directory, one)) = self.last_loss(places, name, &times)? else {
             return Ok(Err(UndoRefusal::NothingRemoved));
         };
         let mut snapshot = one.snapshot.number;
         let is_tree = one
             .row(&(self.view)())?
             .is_some_and(|row| row.is_directory());
-        if is_tree && scope == UndoScope::Latest {
+        if is_tree && scope.logged() == UndoScope::Latest {
             let mut start = Start::of(&one);
             start.meet(&(self.view)(), &self.sight, one.inode, snapshot)?;
             let mut walk = Walk::at(None);
@@ -246,12 +257,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
         {
             return Ok(Ok((only_replaced(one), None)));
         }
-        let aim_at = |one: &Removal| {
-            let mut walk = Walk::at(None);
-            walk.enter_present(&(self.view)(), &self.sight, top, ())?;
-            self.start(walk, Start::of(one))
-        };
-        let (cause, snapshot) = aim_at(&last)?;
+        let (cause, snapshot) = self.start_below(top, &last)?;
         let is_plain = last_plain.as_ref().is_some_and(|one| is_caused(one, cause));
         let recent =
             last_plain.filter(|one| one.time.seconds + SEARCH_SECONDS >= last.time.seconds);
@@ -264,7 +270,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
         }
         match recent {
             Some(one) => {
-                let (cause, snapshot) = aim_at(&one)?;
+                let (cause, snapshot) = self.start_below(top, &one)?;
                 Ok(Ok((
                     Aim::Removals { cause, snapshot },
                     one.remover().cloned(),
@@ -272,6 +278,32 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
             }
             None => Ok(Ok((reverted.map_or(Aim::Nothing, only_replaced), None))),
         }
+    }
+
+    /// Chooses the command that has made the last removal of a directory's own names in these times.
+    fn command_in(&self, top: InodeId, times: RangeInclusive<Timestamp>) -> Result<Aimed, Damage> {
+        let (mut last, mut after) = (None::<Removal>, None);
+        while let Some(name) = tree::next_ended(&(self.view)(), top, after.as_ref())? {
+            let one = self.candidate(&(self.view)(), top, &name)?;
+            let one = one.filter(|one| times.contains(&one.instant()) && one.end != End::Replaced);
+            last = last.into_iter().chain(one).max_by_key(rank);
+            after = Some(name);
+        }
+        let Some(last) = last else {
+            return Ok(Err(UndoRefusal::NothingRemoved));
+        };
+        let (cause, snapshot) = self.start_below(top, &last)?;
+        Ok(Ok((
+            Aim::Removals { cause, snapshot },
+            last.remover().cloned(),
+        )))
+    }
+
+    /// [`Search::start`] within a present directory.
+    fn start_below(&self, top: InodeId, removal: &Removal) -> Result<(Cause, u32), Damage> {
+        let mut walk = Walk::at(None);
+        walk.enter_present(&(self.view)(), &self.sight, top, ())?;
+        self.start(walk, Start::of(removal))
     }
 
     /// The removal of a name, if the user may mean it. A name that is in use again still counts, so that

@@ -89,7 +89,7 @@ impl Plan {
             job: job.clone(),
             sight: match request.scope {
                 UndoScope::At(_) => sight,
-                UndoScope::Latest | UndoScope::Since(_) => sight.pinned_by(read, request.token)?,
+                _ => sight.pinned_by(read, request.token)?,
             },
             walk: Walk::at(request.new_name.as_ref().or(request.subject.name.as_ref())),
             has_begun: false,
@@ -196,7 +196,7 @@ impl Plan {
         match self.job.request.scope {
             _ if old.is_some_and(InodeRow::is_thinned) => Ok(true),
             UndoScope::Since(time) => tree::is_thinned_since(read, directory, time),
-            UndoScope::Latest | UndoScope::At(_) => Ok(false),
+            _ => Ok(false),
         }
     }
 

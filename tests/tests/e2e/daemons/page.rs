@@ -113,13 +113,12 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
     let weakened = page_with(
         &cluster,
         &[
-            "<h1>weakened: ",
+            &format!("<h1>weakened: machine {ESCAPED} is down, and the others continue.</h1>"),
             &alarm,
             "<code>sudo systemctl start dfs-minion</code> (or repeat <code>dfs up</code> with",
             "with too few",
         ],
     );
-    has_the_verdict_of_dfs_status(&cluster);
     let first_row = weakened[weakened.find("<div id=\"machines\"").unwrap()..]
         .split("<tbody>")
         .nth(1)

@@ -2,6 +2,8 @@
 //!
 //! One scenario asks its questions over plain HTTP, and the same one in Chromium.
 
+mod answers;
+
 use super::{kill, three_lines};
 use crate::daemons::{integrations::browser::checks, page::VIEWS};
 use dfs_tests::cluster::{Machine, Machines};
@@ -159,7 +161,7 @@ fn admits_only_the_secret(a: &Machine, url: &str) {
     ] {
         let reply = ask(&format!("GET /{path}"));
         assert!(
-            reply.contains(" 403 ") && !reply.contains(secret),
+            reply.contains(" 403 ") && reply.contains("--secret-file") && !reply.contains(secret),
             "{path}: {reply}"
         );
     }
@@ -253,7 +255,7 @@ mod waiting_as_root {
                 address
             ));
         }
-        a.ok(&format!("cd mnt/dfs; seq 99999 | cmp - home/ann/thesis; test -s {HOSTILE}/{HOSTILE}; cmp videos{{,.restored}}/holiday/film"));
+        a.ok(&format!("cd mnt/dfs; seq 99999 | cmp - home/ann/thesis; test -s {HOSTILE}/{HOSTILE}; cmp videos{{,.before-upgrade}}/holiday/film"));
 
         // The loss of the relay says nothing about the cluster.
         kill(&a, "mount");

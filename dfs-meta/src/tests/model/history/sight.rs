@@ -298,8 +298,11 @@ impl Historian {
         let answered = match &subject.name {
             Some(name) => query::states(read, asker, subject.directory, name)
                 .map(|found| entries = found.entries),
-            None => query::removed(read, asker, subject.directory, None, &mut entries).map(drop),
+            None => Ok(()),
         };
+        let mut removed = Vec::new();
+        let answered = answered.and(query::removed(read, asker, subject, None, &mut removed));
+        entries.extend(removed.into_iter().map(Into::into));
         let path: Vec<_> = asker
             .path
             .iter()

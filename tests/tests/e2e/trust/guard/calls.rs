@@ -211,6 +211,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] LostFiles { from: dfs_proto::service::LossCursor::FIRST, suspects: vec![] }
         [Client, Admin] Holders { inode: InodeId::ROOT, is_detailed: true }
         [Client, Admin] Removals { asker: Asker::privileged(), subject: subject(), after: None }
+        [Client, Admin] RemovedNames { asker: Asker::privileged(), subject: subject(), after: None }
         [Client, Admin] Remover { token: 9 }
         [Client, Admin] Diff { asker: Asker::privileged(), request: Default::default() }
         [Client, Admin] PollErase { asker: Asker::privileged(), subject: subject(), below: vec![], token: 1 }

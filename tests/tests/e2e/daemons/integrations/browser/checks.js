@@ -1,6 +1,7 @@
 // Checks the console and the master's page in Chromium. Usage: node checks.js URL CHECK [ARGUMENT...]
 
 const assert = require("node:assert/strict");
+const { execFileSync } = require("node:child_process");
 const fs = require("node:fs");
 const { source: axeSource } = require("axe-core");
 const { chromium } = require("playwright-core");
@@ -16,7 +17,7 @@ async function open(browser, options) {
   page.on("console", (line) => line.type() === "error" && incidents.push(line.text()));
   page.on("dialog", (dialog) => incidents.push("a dialog") && dialog.dismiss());
   page.on("request", (request) => {
-    if (!request.url().startsWith(url) || request.method() !== "GET") incidents.push(request.url());
+    if (new URL(request.url()).origin !== new URL(url).origin || request.method() !== "GET") incidents.push(request.url());
   });
   await page.goto(url);
   return page;
@@ -109,6 +110,19 @@ async function answers(browser, file) {
   assert.match(await page.evaluate(() => navigator.clipboard.readText()), /^dfs undo .*\/home\/ann\/thesis$/);
 }
 
+// A new row leaves the focus on the button of its own row, and a paused page on a phone shows its time.
+async function focus(browser, second) {
+  const page = await open(browser, { permissions: ["clipboard-read", "clipboard-write"], viewport: { width: 390, height: 800 } });
+  await page.goto(`${url}history`);
+  await page.getByRole("row", { name: /first/ }).getByRole("button").focus();
+  execFileSync("rm", ["-r", second]);
+  await page.getByRole("row", { name: /second/ }).waitFor();
+  await page.keyboard.press("Enter");
+  assert.match(await page.evaluate(() => navigator.clipboard.readText()), /^dfs undo .*\/first$/);
+  await page.click("#pause");
+  assert.ok(await page.isVisible("#taken"));
+}
+
 async function main() {
   const browser = await chromium.launch({
     executablePath: process.env.CHROMIUM,
@@ -116,7 +130,7 @@ async function main() {
     args: ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
   });
   try {
-    await { looks, live, answers }[check](browser, ...parameters);
+    await { looks, live, answers, focus }[check](browser, ...parameters);
     assert.deepEqual(incidents, []);
   } finally {
     await browser.close();

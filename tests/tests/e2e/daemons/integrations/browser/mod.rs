@@ -42,7 +42,7 @@ fn the_page_is_accessible_when_healthy_with_a_dead_minion_and_with_a_full_disk()
     cluster.announce(&[logs::MINION_DOWN, logs::DISK_FULL].concat());
     cluster.minions[1].kill();
     page_with(&cluster, &["is dead", "with too few"]);
-    browse(&cluster, "looks dead-minion 'of 3 is dead'");
+    browse(&cluster, "looks dead-minion 'host-2 is down'");
 
     cluster.start_minion(1);
     page_with(&cluster, &["dfs: healthy"]);
@@ -66,8 +66,8 @@ fn a_page_of_fifty_minions_fits_refreshes_and_works_by_keyboard() {
     for minion in &mut cluster.minions[40..46] {
         minion.kill();
     }
-    page_with(&cluster, &[">44 of 50<", "of 50 are dead"]);
-    browse(&cluster, "looks fifty-minions 'of 50 are dead'");
+    page_with(&cluster, &[">44 of 50<", "6 machines are down"]);
+    browse(&cluster, "looks fifty-minions '6 machines are down'");
     let (master, minion) = (cluster.master.pid(), cluster.minions[49].pid());
     browse(&cluster, &format!("live {master} {minion}"));
 }
