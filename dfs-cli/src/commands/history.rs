@@ -25,7 +25,6 @@ pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(),
         return if args.json { print(out, "[]") } else { Ok(()) };
     };
     let Target { admin, shown, .. } = &target;
-    admin.require_current().await?;
     let (inside, versions) = match subject.name {
         None => (removals(&target, &subject).await?, Vec::new()),
         Some(_) => {

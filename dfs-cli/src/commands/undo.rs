@@ -42,10 +42,11 @@ pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Fa
         }
         (None, Some(since)) => UndoScope::Since(*since.start()),
         (None, None) => match removed {
-            Some(times) => {
-                target.admin.require_current().await?;
-                UndoScope::Removed(*times.start(), *times.end())
+            Some(_) if target.admin.is_previous().await? => {
+                let why = "--removed needs the masters and this machine's mount to run this release; finish the upgrade";
+                return Err(target.not_undone(why));
             }
+            Some(times) => UndoScope::Removed(*times.start(), *times.end()),
             None => UndoScope::Latest,
         },
     };

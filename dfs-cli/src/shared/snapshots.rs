@@ -16,7 +16,7 @@ use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
     name::Name,
-    service::{Asker, NamedSnapshot, RemovedNames, Subject},
+    service::{Asker, NamedSnapshot, Removals, RemovedName, RemovedNames, Subject},
     time::Timestamp,
 };
 use std::{ops::RangeInclusive, os::unix::ffi::OsStrExt, path::Path};
@@ -214,16 +214,40 @@ pub(crate) async fn removed(
     shown: &str,
     until: Option<tokio::time::Instant>,
 ) -> Result<RemovedNames, Failure> {
-    let mut found = RemovedNames::default();
+    let (mut found, is_previous) = (RemovedNames::default(), admin.is_previous().await?);
     loop {
         let (asker, subject, after) = (asker.clone(), subject.clone(), found.next);
-        let page = ask!(admin, shown, removed_names(asker, subject, after)).await?;
+        let page = match is_previous {
+            true => of_previous(ask!(admin, shown, removals(asker, subject, after)).await?),
+            false => ask!(admin, shown, removed_names(asker, subject, after)).await?,
+        };
         found.all.extend(page.all);
         found.next = page.next;
         if found.next.is_none() || until.is_some_and(|until| tokio::time::Instant::now() >= until) {
             return Ok(found);
         }
     }
+}
+
+/// The previous release lists the last removal of each free name in a directory, and none for a single name.
+fn of_previous((page, removers): Removals) -> RemovedNames {
+    let all = page
+        .entries
+        .into_iter()
+        .zip(removers)
+        .filter_map(|(entry, remover)| {
+            Some(RemovedName {
+                removed: entry.removed?,
+                name: entry.name,
+                attr: entry.attr,
+                snapshot: entry.snapshot,
+                remover,
+                command: None,
+                is_only: true,
+            })
+        });
+    let (all, next) = (all.collect(), page.next);
+    RemovedNames { all, next }
 }
 
 /// Validates a name for the path `shown`.

@@ -25,7 +25,6 @@ const SUBDIRECTORIES_MAX: usize = 40;
 
 /// Searches a path, which need not exist any more.
 pub(super) async fn search(admin: &Admin, location: &Location) -> Result<Removed, Failure> {
-    admin.require_current().await?;
     let (shown, until) = (
         &printable(&location.path()),
         Some(Instant::now() + SEARCH_MAX),

@@ -357,15 +357,10 @@ impl Admin {
         }
     }
 
-    /// Fails unless the leader and any relaying mount know the calls of this release.
-    pub(crate) async fn require_current(&self) -> Result<(), Failure> {
-        let facts = self
-            .facts(Wanted::only(&[Fact::IsCurrent]), PAGE_TIMEOUT)
-            .await?;
-        let why = "this needs the masters and this machine's mount to run this release: finish the upgrade";
-        facts
-            .is_current
-            .ok_or_else(|| Failure::Declined(why.to_owned()))
+    /// Whether the leader or a relaying mount runs the previous release.
+    pub(crate) async fn is_previous(&self) -> Result<bool, Failure> {
+        let facts = self.facts(Wanted::only(&[Fact::IsCurrent]), PAGE_TIMEOUT);
+        Ok(facts.await?.is_current.is_none())
     }
 
     /// The time that `--timeout` leaves for the first reply.
