@@ -23,33 +23,7 @@ use std::{io::Write, os::unix::ffi::OsStrExt};
 
 /// Runs `dfs undo`.
 pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Failure> {
-    let at = args.at.as_deref().map(Instant::parse).transpose()?;
-    let since = args
-        .since
-        .as_ref()
-        .map(|since| snapshots::parse_time(since, SystemClock.wall()))
-        .transpose()?;
-    let removed = args
-        .removed
-        .as_ref()
-        .map(|time| parse_exact(time, SystemClock.wall()));
-    let removed = removed.transpose()?;
-    let mut target = Target::of(&args.named.master, &args.named.path).await?;
-    let scope = match (at, since) {
-        (Some(at), _) => UndoScope::At(at.time(&target.admin).await?),
-        (None, Some(since)) if *since.start() > SystemClock.wall() => {
-            return Err(target.not_undone("this time is in the future; name an earlier one"));
-        }
-        (None, Some(since)) => UndoScope::Since(*since.start()),
-        (None, None) => match removed {
-            Some(_) if target.admin.is_previous().await? => {
-                let why = "--removed needs the masters and this machine's mount to run this release; finish the upgrade";
-                return Err(target.not_undone(why));
-            }
-            Some(times) => UndoScope::Removed(*times.start(), *times.end()),
-            None => UndoScope::Latest,
-        },
-    };
+    let (mut target, scope) = target_and_scope(args).await?;
     let (named, work) = (
         (&args.named.master, &*args.named.path),
         if args.dry_run { Work::Dry } else { Work::Undo },
@@ -103,6 +77,38 @@ pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Fa
         Some(_) => explain(&target, UndoRefusal::NothingRemoved),
         None => "the root cannot be copied; name a directory below it".to_owned(),
     }))
+}
+
+/// Reads the times before it connects, so that a mistyped one fails at once.
+async fn target_and_scope(args: &args::Undo) -> Result<(Target, UndoScope), Failure> {
+    let at = args.at.as_deref().map(Instant::parse).transpose()?;
+    let since = args
+        .since
+        .as_ref()
+        .map(|since| snapshots::parse_time(since, SystemClock.wall()))
+        .transpose()?;
+    let removed = args
+        .removed
+        .as_ref()
+        .map(|time| parse_exact(time, SystemClock.wall()));
+    let removed = removed.transpose()?;
+    let target = Target::of(&args.named.master, &args.named.path).await?;
+    let scope = match (at, since) {
+        (Some(at), _) => UndoScope::At(at.time(&target.admin).await?),
+        (None, Some(since)) if *since.start() > SystemClock.wall() => {
+            return Err(target.not_undone("this time is in the future; name an earlier one"));
+        }
+        (None, Some(since)) => UndoScope::Since(*since.start()),
+        (None, None) => match removed {
+            Some(_) if target.admin.is_previous().await? => {
+                let why = "--removed needs the masters and this machine's mount to run this release; finish the upgrade";
+                return Err(target.not_undone(why));
+            }
+            Some(times) => UndoScope::Removed(*times.start(), *times.end()),
+            None => UndoScope::Latest,
+        },
+    };
+    Ok((target, scope))
 }
 
 /// The time from which `--since` restores every removed name of a subject.
