@@ -188,7 +188,7 @@ impl Consensus for ConsensusService {
 
     async fn leaderless(self, _: Context) -> Result<Option<std::time::Duration>, FsError> {
         self.check()?;
-        Ok(*self.member.leaderless.lock())
+        Ok(self.member.leaderless.lock().take())
     }
 
     async fn shortage(self, _: Context) -> Result<Option<u64>, FsError> {

@@ -174,7 +174,7 @@ fn starting_masters(leader: &Leader) -> Vec<String> {
 /// A master that has just started cannot know it, and one that was cut off overstates it. So the shortest
 /// time counts that any master has been without a leader.
 pub(crate) async fn record_outage(leader: &Leader) -> Result<(), FsError> {
-    let mut shortest = *leader.member.leaderless.lock();
+    let mut shortest = leader.member.leaderless.lock().take();
     // A master that is_previous would close its link.
     if level::has(&leader.reader.view_tables(), Level::LATEST)? {
         for member in leader.host.group.peers.all().into_keys() {

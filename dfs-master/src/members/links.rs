@@ -8,6 +8,8 @@ use tokio::time::sleep;
 
 /// The interval between two checks.
 const INTERVAL: Duration = Duration::from_millis(125);
+/// A new leader asks for the time without a leader after `suspect-after`, and within this further time.
+const LEADERLESS_KEPT: Duration = Duration::from_secs(10);
 /// A leader without links to a majority resigns after this time.
 const CUT_OFF_FOR: Duration = Duration::from_millis(1250);
 /// A leader hands over once another voter has had more links for this long.
@@ -97,7 +99,7 @@ impl Member {
     /// Decides whether this master campaigns. Never returns.
     pub(super) async fn watch_links(&self) {
         let (group, mut has_logged) = (&self.host.group, false);
-        let (mut has_had_leader, mut is_led) = (false, false);
+        let (mut has_had_leader, mut is_led, mut led_since) = (false, false, Duration::ZERO);
         loop {
             let (now, links) = (self.now(), self.links());
             let was_led = std::mem::replace(&mut is_led, self.has_leader());
@@ -105,6 +107,10 @@ impl Member {
                 let gap = now - std::mem::replace(&mut *self.led_at.lock(), now);
                 if std::mem::replace(&mut has_had_leader, true) && !was_led {
                     *self.leaderless.lock() = Some(gap);
+                    led_since = now;
+                } else if now > led_since + self.host.settings.suspect_after + LEADERLESS_KEPT {
+                    // A later leader must not take this time for the outage before its own election.
+                    *self.leaderless.lock() = None;
                 }
             }
             let is_clone = group.peers.is_copy.load(Ordering::Relaxed);

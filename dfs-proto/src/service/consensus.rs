@@ -263,6 +263,6 @@ pub trait Consensus {
     /// The addresses that this master advertises after its first.
     async fn further_addresses() -> Result<Vec<String>, FsError>;
 
-    /// The length of this master's last time without a leader, if it has had a leader before that.
+    /// The length of this master's last time without a leader, if that has just ended. It is reported once.
     async fn leaderless() -> Result<Option<std::time::Duration>, FsError>;
 }
