@@ -16,7 +16,7 @@ use maud::{Markup, html};
 const ALARMS_SHOWN: usize = 3;
 /// The verdict names so many lost machines, and counts more.
 const MACHINES_NAMED: usize = 3;
-/// The words of commands that give up data or a member. They get no button, so that nobody runs one unread.
+/// The words of commands that give up data or a member. They get no button, so that the user reads their condition.
 const IRREVERSIBLE: [&str; 5] = ["forget", "remove", "retire", "keep", "confirm"];
 
 /// The verdict with the next step, and a button for its command.

@@ -176,7 +176,8 @@ pub struct RemovedName {
     pub attr: Attr,
     /// The time of that snapshot.
     pub snapshot: Timestamp,
-    /// The time of the removal, which selects it in [`UndoScope::Removed`].
+    /// The time of the removal, which selects it in [`UndoScope::Removed`]. Its fraction is no time, and only
+    /// orders the removals of one second.
     pub removed: Timestamp,
     /// The user and the program, if the caller may read the file.
     pub remover: Option<(u32, String)>,
