@@ -9,7 +9,7 @@ Each suite gets a new cluster in each pass. `together` has three mounts, and the
 --suite, the command compares the chosen results on the terminal. It exits with 1 if dfs failed a row.
 
 DATA keeps each result. A later run reuses it for a day, if the machine, the workloads and the program are the same.
-Once all results exist, the command writes docs/benchmarks.md, its chart, and the normal figures of `dfs bench`.
+Once all results exist, the command writes docs/benchmarks.md, its chart, results.md, and the normal figures of `dfs bench`.
 With --quick or --smoke it writes only a draft into DATA.
 """
 
@@ -190,7 +190,7 @@ def write_report(passes: int, data: Path, sizes: str) -> None:
     print(f"wrote {report.write_draft(comparison, data)}")
     if sizes == "full":
         report.publish(comparison, PROJECT)
-        print(f"wrote {report.PAGE}, {report.CHART} and {report.NORMAL}")
+        print(f"wrote {report.PAGE}, {report.TABLE}, {report.CHART} and {report.NORMAL}")
 
 
 def parse_options() -> argparse.Namespace:

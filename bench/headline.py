@@ -1,34 +1,39 @@
 #!/usr/bin/env python3
-"""Draws docs/speeds.svg, the chart of the README, from the tables of `bench/networks.py` in docs/benchmarks.md."""
+"""Draws docs/speeds.svg, the chart of the README, from the tables in docs/benchmarks.md."""
 
 import argparse
 import itertools
 from pathlib import Path
 
 from suite.chart import LABEL_WIDTH, LINE, MARGIN, PANEL_WIDTH, STYLE, text
+from suite.results import rounded
 
 DOCS = Path(__file__).resolve().parents[1] / "docs"
+CHART = DOCS / "speeds.svg"
 BAR_WIDTH_MAX, PANEL_HEIGHT, HEAD = 200, 104, 64
 SYSTEMS = "dfs", "MooseFS", "GlusterFS"
 # The table, the row and the title of each panel.
 JOBS = [
-    ("lan", "tar_x", "LAN: unpack 120 small files"),
-    ("vpn", "git_status", "VPN: a first git status"),
-    ("lan", "large_write", "LAN: write and sync 128 MB"),
-    ("vpn", "tar_x", "VPN: unpack 120 small files"),
-    ("lan", "large_read", "LAN: read 128 MB"),
-    ("together", "job_queue", "LAN: three machines claim 1,000 job files"),
+    ("seconds on the LAN", "`tar x`", "LAN: unpack 120 small files"),
+    ("seconds on the VPN", "`git status`", "VPN: a first git status"),
+    ("seconds on the LAN", "writing it durably", "LAN: write and sync 128 MB"),
+    ("transactions", "PostgreSQL, one client", "LAN: one PostgreSQL transaction"),
+    ("seconds on the LAN", "reading the large file", "LAN: read 128 MB"),
+    ("three mounts on the LAN", "all claim job files", "LAN: each job of a queue that three machines share"),
 ]
 
 
 def seconds(table: str, row: str) -> list[float]:
-    """The time of each system. A rate becomes the time of 1,000 operations."""
-    lines = itertools.dropwhile(
-        lambda line: not line.startswith(f"| {table} |"), (DOCS / "benchmarks.md").read_text().splitlines()
-    )
-    _, _, unit, *figures, _, _ = next(line for line in lines if line.startswith(f"| {row} |")).split("|")
+    """The time of each system. A rate becomes the mean time of one operation."""
+    page = (DOCS / "benchmarks.md").read_text(encoding="utf-8").splitlines()
+    lines = itertools.dropwhile(lambda line: not line.startswith(f"| {table}"), page)
+    _, _, *figures, _ = next(line for line in lines if line.startswith(f"| {row}")).split("|")
     numbers = [float(figure.replace(",", "")) for figure in figures]
-    return numbers if unit.strip() == "s" else [1000 / rate for rate in numbers]
+    return numbers if table.startswith("seconds") else [1 / rate for rate in numbers]
+
+
+def duration(time: float) -> str:
+    return f"{rounded(time, 2)} s" if time >= 0.1 else f"{rounded(1000 * time, 2)} ms"
 
 
 def panel(x: int, y: int, title: str, times: list[float]) -> list[str]:
@@ -39,13 +44,12 @@ def panel(x: int, y: int, title: str, times: list[float]) -> list[str]:
         shapes += [
             text(x, top + 12, system, label),
             f'<rect x="{x + LABEL_WIDTH}" y="{top}" width="{width:.1f}" height="14" rx="2" class="{bar}"/>',
-            text(x + LABEL_WIDTH + width + 6, top + 12, f"{time:#.2g}".rstrip(".") + " s", label),
+            text(x + LABEL_WIDTH + width + 6, top + 12, duration(time), label),
         ]
     return shapes
 
 
-def main() -> None:
-    argparse.ArgumentParser(description=__doc__).parse_args()
+def chart() -> str:
     width, height = 2 * PANEL_WIDTH, HEAD + PANEL_HEIGHT * len(JOBS) // 2 - 16
     shapes = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" role="img">',
@@ -54,8 +58,9 @@ def main() -> None:
     ]
     for index, (table, row, title) in enumerate(JOBS):
         shapes += panel(MARGIN + index % 2 * PANEL_WIDTH, HEAD + index // 2 * PANEL_HEIGHT, title, seconds(table, row))
-    (DOCS / "speeds.svg").write_text("\n".join([*shapes, "</svg>\n"]))
+    return "\n".join([*shapes, "</svg>\n"])
 
 
 if __name__ == "__main__":
-    main()
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    CHART.write_text(chart())

@@ -7,14 +7,14 @@ packages do, unless DFS_BIN names a folder with the program. It measures only th
 
 import argparse
 import itertools
-import statistics
 import subprocess
 import sys
 from pathlib import Path
 
 from suite import systems
 from suite.report import line
-from suite.results import Result, median_of, rounded, speed
+from suite.results import Result, mean_speed, median_of, median_speed, rounded, shared_rows
+from suite.rows import LABELS
 from suite.systems import BENCH, DFS, PEERS
 
 RIVALS = ["moosefs", "gluster"]
@@ -25,6 +25,7 @@ PARTS = {
     "vpn": ["vpn", str(BENCH / "distant_jobs.py")],
     "together": ["lan", str(BENCH / "together.py"), *MOUNTS, "--keep", "--quick"],
 }
+TITLES = {"lan": "seconds on the LAN", "vpn": "seconds on the VPN", "together": "three mounts on the LAN"}
 
 
 def rivals(part: str) -> list[str]:
@@ -33,22 +34,13 @@ def rivals(part: str) -> list[str]:
 
 
 def table(part: str, dfs: Result, peers: list[Result]) -> str:
-    lines = [line(part, "unit", "dfs", *(PEERS[peer] for peer in rivals(part)), "dfs / best peer")]
-    lines.append("|---|---|" + "--:|" * (len(peers) + 2))
-    best: list[float] = []
-    leads: list[list[float]] = [[] for _ in peers]
+    lines = [line(TITLES[part], "dfs", *(PEERS[peer] for peer in rivals(part))), "|---|" + "--:|" * (len(peers) + 1)]
     for row, own in dfs.figures.items():
-        theirs = [peer.figures.get(row) for peer in peers]
-        for figure, column in zip(theirs, leads, strict=True):
-            column += [speed(own, figure)] if figure else []
-        lead = min((speed(own, figure) for figure in theirs if figure), default=None)
-        best += [lead] if lead else []
-        cells = [rounded(figure.value) if figure else "failed" for figure in (own, *theirs)]
-        lines.append(line(row.partition("_")[2], own.unit, *cells, rounded(lead) if lead else ""))
-    means = [rounded(statistics.geometric_mean(column)) if column else "" for column in (*leads, best)]
-    medians = [rounded(statistics.median(column)) if column else "" for column in (*leads, best)]
-    lines.append(line("**speed of dfs, geometric mean**", "", "", *means))
-    lines.append(line("**speed of dfs, median row**", "", "", *medians))
+        cells = (rounded(one.figures[row].value) if row in one.figures else "failed" for one in (dfs, *peers))
+        lines.append(line(LABELS[row] + ("" if own.unit == "s" else f", {own.unit}"), *cells))
+    pairs = [(peer, shared_rows([dfs, peer])) for peer in peers]
+    for title, average in ("dfs's speed: geometric mean", mean_speed), ("median row", median_speed):
+        lines.append(line(f"**{title}**", "", *(rounded(average(dfs, *pair)) if pair[1] else "" for pair in pairs)))
     return "\n".join(lines)
 
 

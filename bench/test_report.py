@@ -9,13 +9,14 @@ import unittest
 from pathlib import Path
 from xml.etree import ElementTree
 
+import headline
 import networks
 from compare_peers import Plan
-from suite.report import BEGIN, CHART, END, NORMAL, PAGE, Comparison, publish
+from suite.report import BEGIN, CHART, END, NORMAL, PAGE, TABLE, Comparison, publish
 from suite.results import Figure, Result, combined, rounded
 from suite.rows import GROUPS, NORMAL_ROWS, ROWS, SUITES
 from suite.shared_work import WORKLOADS
-from suite.systems import BENCH, DFS, OWN, PROJECT
+from suite.systems import BENCH, PROJECT
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -31,27 +32,28 @@ class Report(unittest.TestCase):
     def setUp(self) -> None:
         self.project = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, self.project)
-        for path in PAGE, NORMAL:
+        for path in PAGE, TABLE, NORMAL:
             (self.project / path).parent.mkdir(parents=True)
         (self.project / PAGE).write_text(f"before\n{BEGIN}\nstale\n{END}\nafter\n")
         self.base, self.dfs, self.one_master = result("ext4", 1), result("dfs", 0.25), result("lone", 0.5)
         self.peers = [result("A&B", 0.1), result("C", 0.05)]
 
     def page(self) -> str:
+        """Returns the table of all rows, and then the page."""
         publish(Comparison(self.base, self.dfs, self.one_master, self.peers), self.project)
-        return (self.project / PAGE).read_text(encoding="utf-8")
+        return "".join((self.project / path).read_text(encoding="utf-8") for path in (TABLE, PAGE))
 
     def assert_refused(self, reason: str) -> None:
         before = (self.project / PAGE).read_bytes()
         self.assertRaisesRegex(ValueError, reason, self.page)
         self.assertEqual((self.project / PAGE).read_bytes(), before)
-        self.assertFalse((self.project / CHART).exists() or (self.project / NORMAL).exists())
+        self.assertFalse(any((self.project / path).exists() for path in (CHART, TABLE, NORMAL)))
 
     def test_only_the_text_between_the_markers_changes(self) -> None:
         page = self.page()
-        self.assertTrue(page.startswith(f"before\n{BEGIN}\n") and page.endswith(f"\n{END}\nafter\n"))
+        self.assertTrue(f"\nbefore\n{BEGIN}\n" in page and page.endswith(f"\n{END}\nafter\n"))
         self.assertNotIn("stale", page)
-        for fact in "a laptop", "commit 1.2 (abc)", "2000-01-02":
+        for fact in "a laptop", "dfs 1.2 (abc)", "2000-01-02":
             self.assertIn(fact, page)
         self.assertEqual(self.page(), page)
 
@@ -61,7 +63,8 @@ class Report(unittest.TestCase):
         self.assertIn("| write, then fsync | ops/s | 5,000 | **1,250** | 2,500 | 500 | 250 | 2.50 |", page)
         self.assertIn("| `sed -i` | s | 1.00 | **4.00** | 2.00 | 10.0 | 20.0 | 2.50 |", page)
         self.assertIn("| `chmod -R` | s | 1.00 | 4.00 | 2.00 | 10.0 | **2.00** | 0.50 ▼ |", page)
-        self.assertIn("faster than dfs in 1 of 69 rows", page)
+        self.assertIn("faster than dfs in 1 of [69 rows]", page)
+        self.assertIn("---:|\n| Programs in old trees, cold: `chmod -R` | C | 0.50 |\n\n", page)
 
     def test_a_failed_row_is_shown_and_counts_in_no_mean(self) -> None:
         del self.peers[0].figures["seqwrite"]
@@ -91,7 +94,7 @@ class Report(unittest.TestCase):
             del self.peers[0].figures[name]
         page = self.page()
         self.assertIn("| 0.500 / 0.500 (0 of 15) | 2.50 / 2.50 (14 of 14) | 2.50 / 5.00 (14 of 15) |", page)
-        self.assertIn("| `aged` | 0.250 / 0.250 (0 of 10) | 0.500 / 0.500 (0 of 10) | no rows | 5.00 / 5.00 (10", page)
+        self.assertIn("| old trees | 0.250 / 0.250 (0 of 10) | 0.500 / 0.500 (0 of 10) | no rows | 5.00 / 5.00 (10", page)
 
     def test_an_extreme_row_lifts_the_mean_but_not_the_median(self) -> None:
         self.dfs.figures["seqwrite"].value *= 2 ** len(ROWS)
@@ -99,8 +102,8 @@ class Report(unittest.TestCase):
         self.assertIn("rows** | % of ext4 | 100 | 50.0 | 50.0 | 10.0 | 5.00 | 5.00 |", page)
         self.assertIn("| **Median row** | % of ext4 | 100 | 25.0 | 50.0 | 10.0 | 5.00 | 2.50 |", page)
         table = networks.table("vpn", self.dfs, self.peers)
-        self.assertIn("geometric mean** |  |  | 5.00 | 10.0 | 5.00 |", table)
-        self.assertIn("median row** |  |  | 2.50 | 5.00 | 2.50 |", table)
+        self.assertIn("geometric mean** |  | 5.00 | 10.0 |", table)
+        self.assertIn("median row** |  | 2.50 | 5.00 |", table)
 
     def test_bars_are_proportional_to_speed(self) -> None:
         self.page()
@@ -192,17 +195,18 @@ class Passes(unittest.TestCase):
 
 class Published(unittest.TestCase):
     def test_the_page_has_its_chart_and_the_normal_figures_of_dfs_bench(self) -> None:
-        _, _, section = (PROJECT / PAGE).read_text(encoding="utf-8").partition(BEGIN)
-        cells = re.findall(r"^\| [^*|]+ \| \S+ \| [\d,.]+ \| \**([\d,.]+)", section.partition(END)[0], re.MULTILINE)
-        # A table without a column for three masters has no rows for three mounts either.
-        rows = ROWS if OWN[DFS] in section.partition(END)[0] else SUITES["fsbench"] + SUITES["aged"]
-        self.assertEqual(len(cells), len(rows), f"{PAGE} lacks its table: run scripts/bench --peers")
+        table = (PROJECT / TABLE).read_text(encoding="utf-8")
+        cells = re.findall(r"^\| [^*|]+ \| \S+ \| [\d,.]+ \| \**([\d,.]+)", table, re.MULTILINE)
+        self.assertEqual(len(cells), len(ROWS), f"{TABLE} lacks rows: run scripts/bench --peers")
         self.assertTrue((PROJECT / CHART).exists())
-        published = {name: float(cell.replace(",", "")) for name, cell in zip(rows, cells, strict=True)}
+        published = {name: float(cell.replace(",", "")) for name, cell in zip(ROWS, cells, strict=True)}
         normal = dict(re.findall(r"const (\w+): u32 = ([\d_]+);", (PROJECT / NORMAL).read_text()))
         for name in NORMAL_ROWS:
             # Rounding to two digits changes a figure by up to 5 %.
             self.assertAlmostEqual(int(normal[name.upper()]) / published[name], 1, delta=0.06, msg=name)
+
+    def test_the_chart_of_the_readme_has_the_figures_of_the_page(self) -> None:
+        self.assertEqual(headline.CHART.read_text(), headline.chart(), "run bench/headline.py")
 
 
 if __name__ == "__main__":

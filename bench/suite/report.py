@@ -1,4 +1,4 @@
-"""Turns the results of all systems into the table, the chart, and the normal figures of `dfs bench`."""
+"""Turns the results of all systems into the summary, the table of all rows, the chart, and the normal figures of `dfs bench`."""
 
 import textwrap
 from dataclasses import dataclass
@@ -7,9 +7,10 @@ from pathlib import Path
 from .chart import chart
 from .harness import SIZES
 from .results import Result, WrongResult, mean_speed, median_speed, replace, rounded, shared_rows, speed
-from .rows import GROUPS, NORMAL_ROWS, ROWS, SUITES
+from .rows import GROUPS, NORMAL_ROWS, ROWS, SUITE_LABELS, SUITES
 
 PAGE, CHART, NORMAL = Path("docs/benchmarks.md"), Path("docs/benchmarks.svg"), Path("dfs-cli/src/commands/bench/normal.rs")
+TABLE = Path("bench/results.md")
 BEGIN, END = "<!-- begin: written by scripts/bench --peers -->", "<!-- end: written by scripts/bench --peers -->"
 
 # Results are comparable only if these parts of their setups are equal.
@@ -108,9 +109,20 @@ def pair_cell(dfs: Result, other: Result, rows: list[str]) -> str:
 def pair_table(comparison: Comparison) -> str:
     """Compares dfs with each other system, so that one peer's failure removes no row from another's mean."""
     others = [comparison.base, comparison.one_master, *comparison.peers]
-    lines = [line("suite", *(other.label for other in others)), "|---|" + "---:|" * len(others)]
+    lines = [line("work", *(other.label for other in others)), "|---|" + "---:|" * len(others)]
     for suite, rows in SUITES.items():
-        lines.append(line(f"`{suite}`", *(pair_cell(comparison.dfs, other, rows) for other in others)))
+        lines.append(line(SUITE_LABELS[suite], *(pair_cell(comparison.dfs, other, rows) for other in others)))
+    return "\n".join(lines)
+
+
+def defeats(comparison: Comparison) -> str:
+    """Lists the rows in which a peer is faster."""
+    lines = [line("dfs is slower in", "than", "dfs's speed"), "|---|---|---:|"]
+    for title, rows in GROUPS.items():
+        for name in filter(comparison.is_behind, rows):
+            own = comparison.dfs.figures[name]
+            lead, peer = min((speed(own, one.figures[name]), one.label) for one in comparison.peers if name in one.figures)
+            lines.append(line(f"{title}: {rows[name]}", peer, f"{lead:.2f}"))
     return "\n".join(lines)
 
 
@@ -122,27 +134,27 @@ def failures(peer: Result) -> str:
     return f"- **Failed on {peer.label} {peer.setup['version']}** ({peer.setup['options']}): {errors}."
 
 
-def method(comparison: Comparison) -> list[str]:
+def conditions(comparison: Comparison) -> str:
     setup = comparison.dfs.setup
-    sizes = SIZES[setup["sizes"]]
     dates = sorted({date for result in comparison.results() for date in result.setup["date"].split()})
-    passes = setup["passes"]
-    return [
-        f"- **Machine:** {setup['machine']}.",
-        f"- **Date:** {dates[0]}{f' to {dates[-1]}' if dates[1:] else ''}.",
-        f"- **Passes:** {passes}{'' if passes == '1' else ', of which each figure is the median'}.",
-        f"- **dfs:** version and commit {setup['version']}.",
-        f"- **Peers:** {', '.join(peer.label + ' ' + peer.setup['version'] for peer in comparison.peers)}.",
-        (
-            f"- **Sizes:** a large file has {sizes.big_mib:,} MiB, or {sizes.stream_mib:,} MiB if there are four. "
-            f"Random access lasts {sizes.fio_seconds} s. One process handles {sizes.names:,} names, and eight handle "
-            f"{sizes.names_each_of_8:,} each. The large directory has {sizes.big_directory:,} names, and there are "
-            f"{sizes.small_files:,} files of 4 KiB. A new tree has {sizes.tree_files:,} header files. "
-            f"An old tree has {sizes.aged_files:,}, and has rested for {sizes.rest_seconds} s. "
-            f"A job on three mounts lasts up to {sizes.together_seconds} s."
-        ),
-        *(failures(peer) for peer in comparison.peers if peer.errors),
-    ]
+    passes = "one pass" if setup["passes"] == "1" else f"the medians of {setup['passes']} passes"
+    peers = ", ".join(f"{peer.label} {peer.setup['version']}" for peer in comparison.peers)
+    return (
+        f"The figures are {passes} of dfs {setup['version']}, {peers}. "
+        f"They were measured on {setup['machine']}, on {dates[0]}{f' to {dates[-1]}' if dates[1:] else ''}."
+    )
+
+
+def sizes_of(comparison: Comparison) -> str:
+    sizes = SIZES[comparison.dfs.setup["sizes"]]
+    return (
+        f"- **Sizes:** a large file has {sizes.big_mib:,} MiB, or {sizes.stream_mib:,} MiB if there are four. "
+        f"Random access lasts {sizes.fio_seconds} s. One process handles {sizes.names:,} names, and eight handle "
+        f"{sizes.names_each_of_8:,} each. The large directory has {sizes.big_directory:,} names, and there are "
+        f"{sizes.small_files:,} files of 4 KiB. A new tree has {sizes.tree_files:,} header files. "
+        f"An old tree has {sizes.aged_files:,}, and has rested for {sizes.rest_seconds} s. "
+        f"A job on three mounts lasts up to {sizes.together_seconds} s."
+    )
 
 
 def wrapped(text: str, indent: str = "") -> str:
@@ -150,32 +162,38 @@ def wrapped(text: str, indent: str = "") -> str:
 
 
 def section(comparison: Comparison) -> str:
-    """Returns the text between the markers."""
-    behind = sum(map(comparison.is_behind, ROWS))
+    """Returns the page's text between the markers."""
+    pairs = (
+        "The table has the speed of dfs with three masters relative to each other system, so above 1 dfs is faster. "
+        "Each cell has the geometric mean of the rows that both completed, and then the median row. "
+        "The brackets count the rows in which dfs is faster."
+    )
+    behind = f"A peer is faster than dfs in {sum(map(comparison.is_behind, ROWS))} of [{len(ROWS)} rows](../{TABLE})."
+    image = f"![Speed of dfs and its peers in each group of rows]({CHART.name})"
+    parts = [image, wrapped(pairs), pair_table(comparison), behind, defeats(comparison), wrapped(conditions(comparison))]
+    return "\n\n".join(parts) + "\n"
+
+
+def all_rows(comparison: Comparison) -> str:
     legend = (
-        f"A peer is faster than dfs in {behind} of {len(ROWS)} rows, which have the mark ▼. Lower is better for rows "
-        "in seconds, and higher for all others. The best distributed system of each row is bold. The last column is a "
-        "ratio of speeds, so above 1 dfs is faster. Marks, bold figures and ratios refer to dfs with three masters."
+        f"`scripts/bench --peers` writes this file, and [{PAGE.name}](../{PAGE}) has the summary and the method. "
+        "Lower is better for rows in seconds, and higher for all others. The best distributed system of each row is bold. "
+        "The last column is a ratio of speeds, with the mark ▼ where a peer is faster. "
+        "Marks, bold figures and ratios refer to dfs with three masters."
     )
     gaps = (
         'A cell says "wrong" if the check of the result failed, "hung" after the time limit, and "failed" after '
         "another error. One such pass suffices. The chart and the table's last two lines omit that row for all systems. "
         "Those lines compare dfs with the peer that has the best mean."
     )
-    pairs = (
-        "The next table has the speed of dfs with three masters relative to each other system. Each cell has the "
-        "geometric mean of the rows that both completed, and then the median row. "
-        "The brackets count the rows in which dfs is faster."
-    )
-    image = f"![Speed of dfs and its peers in each group of the table below]({CHART.name})"
-    setup = "\n".join(wrapped(item, "  ") for item in method(comparison))
-    parts = [image, wrapped(legend), wrapped(gaps), table(comparison), wrapped(pairs), pair_table(comparison), setup]
-    return "\n\n".join(parts) + "\n"
+    notes = [sizes_of(comparison), *(failures(peer) for peer in comparison.peers if peer.errors)]
+    parts = ["# All rows of five systems", wrapped(legend), wrapped(gaps), table(comparison)]
+    return "\n\n".join([*parts, "\n".join(wrapped(note, "  ") for note in notes)]) + "\n"
 
 
 def normal_figures(dfs: Result) -> str:
     lines = [
-        "//! The figures of dfs in docs/benchmarks.md, rounded to two digits.",
+        f"//! The figures of dfs in {TABLE}, rounded to two digits.",
         "//!",
         "//! `scripts/bench --peers` writes this file together with that table. Do not edit it.",
         "",
@@ -188,12 +206,13 @@ def normal_figures(dfs: Result) -> str:
 
 def write_draft(comparison: Comparison, folder: Path) -> Path:
     replace(folder / CHART.name, comparison.chart())
+    replace(folder / TABLE.name, all_rows(comparison))
     replace(folder / PAGE.name, section(comparison))
     return folder / PAGE.name
 
 
 def publish(comparison: Comparison, project: Path) -> None:
-    """Writes `PAGE`, `CHART` and `NORMAL`, or raises ValueError before it writes any."""
+    """Writes `PAGE`, `TABLE`, `CHART` and `NORMAL`, or raises ValueError before it writes any."""
     if comparison.dfs.setup["sizes"] != "full":
         raise ValueError("only a run of the full sizes is published")
     before, _, rest = (project / PAGE).read_text(encoding="utf-8").partition(BEGIN)
@@ -201,5 +220,6 @@ def publish(comparison: Comparison, project: Path) -> None:
     if not end:
         raise ValueError(f"{PAGE} lacks the lines {BEGIN} and {END}: add them, and use --report")
     replace(project / CHART, comparison.chart())
+    replace(project / TABLE, all_rows(comparison))
     replace(project / NORMAL, normal_figures(comparison.dfs))
     replace(project / PAGE, f"{before}{BEGIN}\n\n{section(comparison)}\n{END}{after}")

@@ -1,4 +1,4 @@
-"""The rows of the published table, in groups. Each maps a name in the results to its label."""
+"""The rows of the published tables, in groups. Each maps a name in the results to its label."""
 
 GROUPS = {
     "Large files": {
@@ -89,6 +89,33 @@ SUITES = {
     "aged": [name for name in ROWS if name.startswith("aged_")],
     "together": [name for name in ROWS if name.startswith("together_")],
 }
+
+SUITE_LABELS = {"fsbench": "new files and trees", "aged": "old trees", "together": "three mounts at once"}
+
+# The rows of distant_jobs.py.
+DISTANT = {
+    "distant_ls_lR": "`ls -lR`",
+    "distant_find": "`find`",
+    "distant_grep_r": "`grep -r`",
+    "distant_git_status": "`git status`",
+    "distant_git_status_again": "`git status` again",
+    "distant_python_import": "importing a Python package",
+    "distant_compile": "compiling with 40 headers",
+    "distant_tar_x": "`tar x`",
+    "distant_rsync_tenth": "`rsync` of 12 changed files",
+    "distant_rm_rf": "`rm -r`",
+    "distant_save_10_times": "saving a document ten times",
+    "distant_sqlite_10_commits": "ten SQLite commits",
+    "distant_large_read": "reading the large file",
+    "distant_large_write": "writing it durably",
+    "distant_video_8_seeks": "eight seeks in a video",
+    "distant_first_epoch": "reading 60 photos",
+    "distant_second_epoch": "the same photos again",
+    "distant_epoch_after_mount": "the same after a remount",
+    "distant_ls_beside_upload": "`ls -l` during an upload",
+}
+
+LABELS = DISTANT | {name: label for rows in GROUPS.values() for name, label in rows.items()}
 
 # `dfs bench` shows the figures of dfs with three masters in these rows as normal.
 NORMAL_ROWS = [
