@@ -1,4 +1,4 @@
-"""Gives a cluster of disks.py many sealed blocks, by writing the formats of docs/internals/on-disk.md directly."""
+"""Gives a cluster of disks.py many sealed blocks, by writing the formats of dfs-minion/src/format.rs directly."""
 
 import functools
 import os

@@ -3,6 +3,10 @@
 //! The tables are a mapped file, so any read may wait for the disk. Work begins on the runtime thread,
 //! which is cheapest for cached rows. Once the process is paging, the work is interrupted and repeated
 //! on another thread.
+//!
+//! A thousand uncached reads on the runtime thread would cause an election. It still waits for the read that reveals
+//! the paging, and for single rows of sessions, quotas and settings. Every tick or request uses those, so they stay
+//! cached.
 
 use dfs_host::{paging, threads};
 use dfs_meta::{

@@ -6,10 +6,37 @@
 //!
 //! All numbers are little-endian. Every part has its own CRC-32C. Checksums of piece headers and
 //! trailers also cover the block id, which exposes bytes from another block.
-//! docs/internals/on-disk.md has the full description, and the tests here pin its golden bytes.
+//! Other bytes than the following are 0. `block_file` in dfs-proto has the piece header.
 //!
 //! The index holds one `u32` payload offset per piece. File offsets follow from it, because all
 //! piece headers have the same size. The trailer occupies the last 64 bytes of the file.
+//!
+//! The header:
+//!
+//! | offset | bytes | field |
+//! |--:|--:|---|
+//! | 0 | 8 | `dfsblock` |
+//! | 8 | 2 | format version, 1 |
+//! | 12 | 4 | creation, nanoseconds of the second |
+//! | 16 | 16 | file system |
+//! | 32 | 8 | block |
+//! | 40 | 8 | session of the writer |
+//! | 48 | 8 | creation, seconds since 1970 (signed) |
+//! | 60 | 4 | checksum of bytes 0 to 59 |
+//!
+//! The trailer:
+//!
+//! | offset | bytes | field |
+//! |--:|--:|---|
+//! | 0 | 8 | `dfsfoot.` |
+//! | 8 | 2 | format version, 1 |
+//! | 12 | 4 | number of pieces |
+//! | 16 | 4 | final payload length of the block |
+//! | 20 | 4 | checksum of the index |
+//! | 60 | 4 | checksum of the block id (8 bytes) and bytes 0 to 59 |
+//!
+//! Before writing a footer, the minion syncs all preceding data and truncates the rest. The seal counts once the
+//! footer is synced. An open block lacks the footer, and may end with zeros.
 
 mod holes;
 

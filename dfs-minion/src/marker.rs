@@ -3,6 +3,18 @@
 //! `marker` holds a few lines of checksummed text, written once the master has assigned the
 //! minion's id. It also lists the minion's other disks, to distinguish an unmounted disk from a new
 //! one. The functions `agree` and `missing` are pure.
+//!
+//! ```text
+//! dfs-minion disk, format 1
+//! filesystem 000000000000000000000000000000ab
+//! minion 3
+//! disk 0000000000000001
+//! disks 0000000000000001 0000000000000002
+//! checksum d46a20c3
+//! ```
+//!
+//! `disks` lists all disks that the minion had when the master assigned its number. The checksum covers all preceding
+//! lines, including their line ends.
 
 use dfs_host::disk::{self, Disk};
 use dfs_proto::{

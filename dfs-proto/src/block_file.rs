@@ -1,10 +1,23 @@
 //! The pieces of a block file: their 64-byte headers, and the index of their positions.
 //!
 //! A minion owns the file. A client on the same machine reads pieces from a file that it has borrowed.
-//! docs/internals/on-disk.md describes the whole format.
+//! `format` in dfs-minion describes the whole file.
 //!
 //! The index needs one `u32` per piece. All headers have the same size, so a piece's file offset follows from
-//! its number and payload offset.
+//! its number and payload offset. A header has these fields:
+//!
+//! | offset | bytes | field |
+//! |--:|--:|---|
+//! | 0 | 4 | `dfsp` |
+//! | 4 | 4 | payload length |
+//! | 8 | 4 | offset of the payload in the block |
+//! | 12 | 4 | the block's synced length at the time of writing; never above the offset |
+//! | 16 | 8 | inode that the piece was written to |
+//! | 24 | 8 | offset in that file |
+//! | 32 | 8 | the writer's piece counter; in a redo block, the commit's time in nanoseconds, with bit 63 set on its last piece |
+//! | 40 | 4 | flags, 0 |
+//! | 44 | 4 | checksum of the payload, as the writer computed it |
+//! | 60 | 4 | checksum of the block id (8 bytes) and bytes 0 to 59 |
 
 use crate::{
     block::Piece,

@@ -3,6 +3,10 @@
 //! The mount finds its watched inodes in /proc, and polls the master for their changes. It raises IN_MODIFY
 //! by setting a reserved modification time, which it then ignores. A short-lived process makes those calls,
 //! because a thread that waits for its own mount would block the exit.
+//!
+//! FUSE has no notification that raises a useful event. A process could raise the exact ones, by repeating each
+//! change while the mount shows it the earlier state. But all programs share the kernel's names, and a false absence
+//! detaches the mounts below a name.
 
 use crate::{
     mount::{

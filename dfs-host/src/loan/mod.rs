@@ -1,8 +1,15 @@
 //! A block file that a minion lends to a client on its machine, and the exchange that passes it.
 //!
 //! tarpc cannot carry an open file, so loans have a Unix socket of their own.
-//! docs/internals/protocol.md has the messages. Stored bytes never change (D1), so a piece that
-//! verifies is right however old the loan is.
+//! Stored bytes never change (D1), so a piece that verifies is right however old the loan is.
+//!
+//! The minion listens at `SOCKET.loans`, for its own user and root. Each connection has one exchange:
+//!
+//! | direction | content |
+//! |---|---|
+//! | request | file system id (16 bytes), block id (8) |
+//! | reply | one byte with the read-only file (`SCM_RIGHTS`); each piece's payload offset and the block's length (4 bytes each) |
+//! | refusal | the connection closes: the replica is absent or damaged, or has more than 32,768 pieces |
 
 use crate::disk::{read_cached_at, receive_file, send_file};
 use bytes::{Buf, BufMut, Bytes};

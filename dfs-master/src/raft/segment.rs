@@ -9,6 +9,11 @@
 //!
 //! A member's file of votes has two slots that are written in turns. A save thus takes one sync, needs no
 //! free space, and leaves the previous vote intact if it is torn.
+//!
+//! The anchor holds `dfsAnch1`, the body's checksum (4 bytes), its length (4) and the body in postcard. A new segment
+//! starts only after the previous one is synced, and files that the anchor does not name are removed. A vote's slot
+//! of 4,096 bytes holds the term (8), the member id (4), whether a majority has granted the vote (1), and their
+//! checksum (4). The higher intact vote counts.
 
 use super::fault::LogError;
 use dfs_host::disk::{self, Disk, DiskFile};

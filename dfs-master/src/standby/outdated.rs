@@ -3,6 +3,9 @@
 //! The evidence is a standby copy with entries that this log lacks. A minion presents its copy when it polls.
 //! The master also asks, at its start and while a minion is silent, because the minions of a replaced master
 //! poll another address.
+//!
+//! A minion could lie about its copy, so a secured master adds a *receipt* to each reply: an HMAC of its epoch and
+//! its log's synced end. The master stops only if the minion's receipt shows it to be outdated (T11).
 
 use super::state::StandbyState;
 use crate::{folder::Outdated, raft::Kinship};

@@ -3,6 +3,9 @@
 //!
 //! A lone master's disk would otherwise be the only place of a synced change. If the standbys fall silent,
 //! the master raises an alarm and continues without them, until one has caught up.
+//!
+//! The master sends only synced entries: after a power cut, a copy with unsynced ones would pass for proof of a
+//! rollback.
 
 use super::{
     outdated::{self, Proof},

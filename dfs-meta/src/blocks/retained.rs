@@ -2,6 +2,9 @@
 //!
 //! A backup refers to bytes by block and offset, so it loses an unchanged file whose old place is freed.
 //! A retained block loses its marks for garbage collection, and gets them back at its release.
+//!
+//! The release follows when `dfs backup` confirms that a later backup's file is synced. An unconfirmed backup
+//! releases nothing, and retains blocks like a complete one.
 
 use super::{collect_garbage, fragmentation::policy, space};
 use crate::tables::{

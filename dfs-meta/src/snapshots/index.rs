@@ -3,6 +3,10 @@
 //! The transaction maintains both (H10). Tables of earlier releases get them in logged steps, and readers
 //! scan until the index is complete. The audit compares links by a sum of hashes, so that a name needs no
 //! random read.
+//!
+//! `dfs diff`, expiry and eviction thus read what has changed, not the whole tree. Each entry and each old version of
+//! one has a link. Each old version, and each changed inode of a snapshot, has an ending. That of a present inode
+//! stays until its snapshots expire, so an evicted, forgotten or excluded file still counts as changed.
 
 use crate::tables::{
     damage::Damage,

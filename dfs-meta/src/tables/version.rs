@@ -7,6 +7,21 @@
 //!
 //! Snapshot n contains a version if since <= n < until. A row begins with a byte below 128, so the
 //! stamp and the cause are recognizable. A row without a stamp is older than every snapshot.
+//!
+//! The version of a directory entry may record the *cause* of its end:
+//!
+//! | cause | the entry was |
+//! |---|---|
+//! | 1 | renamed or exchanged |
+//! | 2 | replaced by a rename |
+//! | 3, optional remover: command, time of its first removal, uid, kind, program | removed |
+//!
+//! - If a removed entry is in no snapshot, the name's version in the newest snapshot takes the cause and the time. So
+//!   does the version of an inode that loses its last name there.
+//! - From format level 9, the cause in an inode's version ends with the directory of its last name.
+//! - An inode row keeps its stamp when only its atime, handles, quota, policy or unsynced ranges change.
+//! - A snapshot may have the name of an evicted or excluded file without its inode.
+//! - From format level 11, one truncation in a directory's version marks evicted entries or attributes.
 
 use crate::tables::damage::Damage;
 use dfs_proto::{

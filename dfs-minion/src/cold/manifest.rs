@@ -1,4 +1,16 @@
-//! The manifest of a stripe, which ends each of its shards (C6). docs/internals/on-disk.md has the format.
+//! The manifest of a stripe, which ends each of its shards (C6).
+//!
+//! A shard is a sealed block file. Its id has the top bit set, and its index in the lowest five bits. Its payload has
+//! three parts:
+//!
+//! | part | content |
+//! |---|---|
+//! | body | A data shard has frames, then zeros. A parity shard has the Reed-Solomon code of reed-solomon-simd 3, or a copy if there is one data shard. All bodies have one length, a multiple of 64. |
+//! | manifest | Equal in all shards: the version byte 1, then postcard. See `Fields`. |
+//! | trailer | The manifest's length and CRC-32C, in 4 bytes each |
+//!
+//! A frame holds consecutive pieces with their headers, 32 KiB or just above. It is compressed with zstd, unless that
+//! saves less than a sixteenth.
 
 use bytes::Bytes;
 use dfs_proto::{

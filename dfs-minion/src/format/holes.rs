@@ -2,6 +2,22 @@
 //!
 //! The list is durable before any byte is punched, so zeros are never mistaken for data or
 //! corruption. It also records the block's length and piece count, in case the footer is lost.
+//!
+//! | offset | bytes | field |
+//! |--:|--:|---|
+//! | 0 | 8 | `dfsholes` |
+//! | 8 | 2 | format version, 1 |
+//! | 12 | 4 | `count` of the last executed `Punch` order |
+//! | 16 | 8 | block |
+//! | 24 | 4 | payload length of the block |
+//! | 28 | 4 | number of pieces in the block |
+//! | 32 | 4 | number of ranges |
+//! | 36 | 8 each | ranges of whole pieces: start and exclusive end as payload offsets; disjoint and ascending |
+//! | | 4 | checksum of all preceding bytes |
+//!
+//! A read of a punched range returns `Gone`. If the list is missing or damaged, the zeroed pieces fail their
+//! checksums and the replica counts as damaged. The minion deletes a list after its block, and removes any list
+//! without a block.
 
 use super::{FORMAT_VERSION, is_possible};
 use bytes::{Buf, BufMut};

@@ -2,6 +2,19 @@
 //!
 //! It holds a few lines of checksummed text and is replaced atomically. Files that it does not
 //! cover are leftovers of an interrupted step.
+//!
+//! ```text
+//! dfs keepsake, format 1
+//! filesystem 000000000000000000000000000000ab
+//! epoch 5
+//! snapshot 1234
+//! snapshot-bytes 5678
+//! oldest 42
+//! checksum 5eea3441
+//! ```
+//!
+//! - `epoch` is that of the last master followed. The minion rejects data from earlier epochs.
+//! - `snapshot` is 0 until a complete image has arrived.
 
 use dfs_host::disk::{self, Disk};
 use dfs_proto::{checksum::Crc32c, id::FilesystemId};

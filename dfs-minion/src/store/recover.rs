@@ -7,6 +7,9 @@
 //!
 //! After a damaged header the scan searches for the next intact one, whose offset identifies its
 //! piece. This module writes nothing; the caller truncates and syncs.
+//!
+//! If a file has both a torn tail and corruption, the tail stays, because it may hold the evidence of the synced
+//! length. A block with a hole list was sealed, so it has no torn tail.
 
 use crate::format::{
     BlockHeader, HEADER_BYTES, PIECE_HEADER_BYTES, PIECE_MAGIC, PIECES_MAX, PieceHeader,

@@ -3,6 +3,9 @@
 //! The list is only a hint. A start examines each block file that it omits, and the first use of a listed
 //! block checks the entry. Records are appended without a sync, and the last one of a block counts.
 //! A block leaves the list durably before its file changes.
+//!
+//! A record has the block id (8 bytes), the fields of `Entry` (4 each), and a checksum of the disk id and those
+//! bytes (4).
 
 use bytes::{Buf, BufMut};
 use dfs_host::disk::{self, Disk, DiskFile};

@@ -10,7 +10,7 @@
 //! 24  index                        8
 //! 32  term                         8
 //! 40  node                         4
-//! 44  kind                         1   then 3 zeros
+//! 44  kind, from 1                 1   then 3 zeros
 //! 48  synced up to                 8   (segment sequence << 32 | offset) when this was written
 //! 56  payload, then zeros up to a multiple of 8
 //! ```
@@ -24,7 +24,16 @@
 //! the segment header's checksum depends on everything logged before it.
 //!
 //! Each segment begins with a 64-byte [`SegmentHeader`]. The format lives in this crate because
-//! standby minions receive the log as raw segment bytes.
+//! standby minions receive the log as raw segment bytes. The header has these fields:
+//!
+//! | offset | bytes | field |
+//! |--:|--:|---|
+//! | 0 | 8 | `dfsLog2\n`; or `dfsLog1\n`, whose records hold 0 as the segment header's checksum |
+//! | 8 | 4 | checksum of bytes 16 to 63 |
+//! | 16 | 4 | sequence number, as in the file name |
+//! | 20 | 4 | file size |
+//! | 24 | 4 | checksum of the previous segment's last record; 0 in the first segment |
+//! | 32 | 16 | file system id |
 
 use crate::{checksum::Crc32c, id::FilesystemId};
 use serde::{Deserialize, Serialize};
@@ -47,7 +56,7 @@ pub enum Kind {
     Blank,
     /// An entry of commands.
     Commands,
-    /// An entry with a new membership.
+    /// An entry with a new membership, which has each member's address, machine and identity as JSON.
     Membership,
     /// Not an entry: all entries after `index` are void.
     Truncate,

@@ -2,10 +2,28 @@
 //! frame.
 //!
 //! The dialer sends a greeting. The listener replies with a welcome, or with a refusal and then
-//! closes. Each record holds magic, version, kind, body length, checksum and body. This layout
-//! never changes, so any two versions can report their mismatch.
+//! closes. A record's layout never changes, so any two versions can report their mismatch.
 //!
-//! In a secured file system, an extension may follow the message in a record's body.
+//! | offset | bytes | field |
+//! |---|---|---|
+//! | 0 | 4 | `d5 64 66 73` (`\xd5dfs`) |
+//! | 4 | 2 | protocol version of the sender |
+//! | 6 | 1 | kind: 1 greeting, 2 welcome, 3 refusal, 4 inquiry, 5 authorities |
+//! | 7 | 1 | in a welcome or authorities, the listener's revision; otherwise 0 |
+//! | 8 | 4 | length of the body, at most 4,096 |
+//! | 12 | 4 | crc32c of bytes 0 to 11 and the body |
+//! | 16 | | body in postcard; specific to the protocol version |
+//!
+//! | record | body |
+//! |---|---|
+//! | greeting | service (0 master, 1 control, 2 minion, 3 admin, 4 trust, 5 join, 6 consensus, 7 locator, 8 relay), file system id (`Option<u128>`) |
+//! | welcome | file system id (`Option<u128>`), minion id (`Option<u32>`), build (text), path of the listener's Unix socket (`Option<text>`) |
+//! | refusal | one of: 0 version; 1 file system (listener's id, dialer's id); 2 no such service (service); 3 malformed (text); 4 no identity; 5 denied (text); 6 not the leader (list of addresses) |
+//! | inquiry | empty |
+//! | authorities | file system id (`Option<u128>`), list of DER certificates; empty if the listener has no identity |
+//!
+//! A secured file system extends two bodies. A greeting on a Unix socket adds the dialer's file system and identity
+//! (number, role). A welcome adds the listener's identity (`Option`) and whether plain TCP is allowed.
 
 use crate::{
     checksum::Crc32c,

@@ -8,7 +8,7 @@
 //! - [`Pool`] maintains links to many peers.
 //! - [`Masters`] follows the leader of a group of masters.
 //!
-//! docs/internals/protocol.md specifies the byte format.
+//! docs/internals/protocol.md describes the links.
 
 mod accept;
 mod client;

@@ -115,7 +115,7 @@ async fn intrude(address: &Address, greets: bool, input: &[u8]) -> tokio::net::T
     let at = address.to_string();
     let mut stream = tokio::net::TcpStream::connect(at).await.expect("connects");
     if greets {
-        // A greeting to the minion service from file system 1; see docs/internals/protocol.md.
+        // A greeting to the minion service from file system 1; see src/wire/handshake.rs.
         let body = [2, 1, 1];
         let mut greeting = b"\xd5dfs".to_vec();
         greeting.extend(PROTOCOL_VERSION.to_le_bytes());

@@ -39,7 +39,7 @@ const MINION: u8 = 2;
 /// An unsupported protocol version.
 const OLD: u16 = 0;
 
-/// Encodes a handshake record as specified in docs/internals/protocol.md.
+/// Encodes a handshake record as specified in dfs-proto/src/wire/handshake.rs.
 fn greeting(version: u16, service: u8) -> Vec<u8> {
     let body = [service, 0];
     let mut record = vec![0xd5, b'd', b'f', b's'];

@@ -1,4 +1,4 @@
-//! The figures of dfs in docs/benchmarks.md, rounded to two digits.
+//! The figures of dfs in bench/results.md, rounded to two digits.
 //!
 //! `scripts/bench --peers` writes this file together with that table. Do not edit it.
 

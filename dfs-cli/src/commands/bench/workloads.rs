@@ -12,7 +12,7 @@ pub(super) struct Workload {
     pub(super) key: &'static str,
     pub(super) label: &'static str,
     pub(super) unit: &'static str,
-    /// The rate of dfs in the closest row of docs/benchmarks.md.
+    /// The rate of dfs in the closest row of bench/results.md.
     pub(super) normal: u32,
     pub(super) run: fn(&mut Scratch) -> io::Result<Sample>,
 }

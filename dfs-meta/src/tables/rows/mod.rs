@@ -1,4 +1,8 @@
 //! The row types of the tables, each with a golden test of its on-disk encoding.
+//!
+//! A value has one byte with the version of its row type, the row in postcard, and a checksum of key and row in 4
+//! bytes. Images omit that checksum. The master rejects a row with a newer version or a wrong checksum, and names the
+//! row.
 
 mod block;
 mod cold;

@@ -2,6 +2,22 @@
 //!
 //! Every length is checked against its limit before allocation. The prefix has its own checksum, so
 //! a corrupt length fails immediately instead of causing an endless wait. This module does no I/O.
+//!
+//! | offset | bytes | field |
+//! |---|---|---|
+//! | 0 | 2 | `d5 46` (`\xd5F`) |
+//! | 2 | 1 | frame version, 1 |
+//! | 3 | 1 | flags: 1 = payloads are checksummed; all other bits must be 0 |
+//! | 4 | 4 | `m`, message length, at most 2 MiB |
+//! | 8 | 4 | `n`, number of payloads, at most 256 |
+//! | 12 | 4 | crc32c of table and message |
+//! | 16 | 4 | crc32c of bytes 0 to 15 |
+//! | 20 | 8 n | per payload: length (4 bytes; at least 1, at most 8 MiB in total) and crc32c (4 bytes; 0 without flag 1) |
+//! | 20 + 8 n | m | the message, postcard |
+//! | 20 + 8 n + m | | the payloads, concatenated |
+//!
+//! Payloads are checksummed on plain TCP and on any plugged-in transport. Unix sockets and pipes stay in local memory
+//! and skip them. TLS has its own check. A frame with flags, `m` and `n` all 0 is a heartbeat.
 
 use crate::checksum::Crc32c;
 use std::io;

@@ -3,6 +3,17 @@
 //! A request carries its remaining time in milliseconds instead of tarpc's context. A hostile
 //! duration would overflow tarpc's clock arithmetic, and trace ids are unused. Replies use tarpc's
 //! own `Response`.
+//!
+//! | message | encoding |
+//! |---|---|
+//! | request | 0, id (varint), remaining time in milliseconds (varint, at most 600,000), the service's request |
+//! | cancellation | 1, id |
+//! | reply | id, 0, the service's reply |
+//! | reply to a request that was not executed | id, 1, error kind (varint), text |
+//!
+//! A message encodes a `Payload` or `Gathered` of up to 4 KiB inline: 0, length (varint), bytes. A larger one is
+//! encoded as 1, length (varint), and its bytes are the frame's next payload. Decoding must consume every byte of the
+//! message and every payload, in order.
 
 use crate::{
     bounded,

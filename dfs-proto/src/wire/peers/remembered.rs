@@ -1,4 +1,17 @@
 //! The addresses of a group of masters as a small text file, so that a restarted process finds them.
+//!
+//! ```text
+//! filesystem 000000000000000000000000000000ab
+//! lineage 0
+//! index 30
+//! master 10.0.0.1:7400
+//! origin alpha:7400
+//! mark 001f1f1e07000000
+//! end
+//! ```
+//!
+//! `index` is the membership's log entry. An `origin` is a configured address that led to this group. A file without
+//! `end` is ignored. The optional `mark` is the latest mark with its signature, as postcard in hex.
 
 use crate::log::SignedMark;
 use crate::{id::FilesystemId, wire::transport::Address};
