@@ -67,6 +67,16 @@ pub enum Error {
     ShutDown,
 }
 
+impl Error {
+    /// Whether the master refused because of a quota.
+    pub(crate) fn is_quota(&self) -> bool {
+        matches!(
+            self,
+            Error::Refused(FsError::QuotaOfBytes { .. } | FsError::QuotaOfInodes { .. })
+        )
+    }
+}
+
 impl From<Error> for io::Error {
     fn from(error: Error) -> io::Error {
         let kind = match &error {

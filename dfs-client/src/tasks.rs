@@ -112,6 +112,7 @@ pub(crate) fn start(
     );
     spawn(age(core.clone(), table.clone()).boxed());
     spawn(close(core.clone(), table.clone()).boxed());
+    spawn(close_removed(core.clone(), table.clone()).boxed());
     spawn(async move { window::run(&c, &t).await }.boxed());
     let (c, t) = (core.clone(), table.clone());
     spawn(async move { redo::run(&c, &t).await }.boxed());
@@ -329,6 +330,24 @@ async fn close(core: Arc<Core>, table: Arc<Table>) {
                 Some(CLOSE_DELAY)
             });
         }
+    }
+}
+
+/// Sends the deferred removals and the lazy closes whenever a quota has refused a request.
+async fn close_removed(core: Arc<Core>, table: Arc<Table>) {
+    loop {
+        let _waiting = core.master.removals.awaited().await;
+        core.cache_holder.deliver_releases().await;
+        // The leases protect late changes until their delivery.
+        if core.master.drain_current().await.is_err() || core.master.backlog.is_pending() {
+            continue;
+        }
+        while matches!(table.close_idle(&core).await, Ok(Some(Duration::ZERO))) {}
+        if let Some(session) = core.master.live_session() {
+            window::close_directories(&core, &session).await;
+        }
+        // The other tasks may have closes in flight.
+        drop(core.closing.write().await);
     }
 }
 

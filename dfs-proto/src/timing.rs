@@ -41,8 +41,6 @@ pub const TURN_AWAITED: Duration = Timing::DEFAULT.recall_awaited();
 pub const CLOSE_DELAY: Duration = Duration::from_millis(50);
 /// An acquisition waits this long for other sessions to close their retained files.
 pub const RETAINED_CLOSE_AWAITED: Duration = CLOSE_DELAY.saturating_mul(2);
-/// A deleted file counts in its quota until its close, which arrives within this time.
-pub const CLOSE_AWAITED: Duration = CLOSE_DELAY.saturating_mul(10);
 
 // Takeovers and failovers.
 

@@ -2,7 +2,6 @@
 
 use super::{
     merge::Conflicts,
-    send::is_quota,
     state::{
         Buffered, File, Stage, State,
         commits::{Next, Proposal},
@@ -88,7 +87,7 @@ impl File {
                     self.make_late(error).boxed().await;
                     moved = None;
                 }
-                Err(error) if is_quota(&error) => {
+                Err(error) if error.is_quota() => {
                     // Writes that do not grow the file proceed.
                     self.met_quota(&error, proposal.upto);
                     moved = None;

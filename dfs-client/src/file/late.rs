@@ -1,9 +1,6 @@
 //! An open file through an interruption: gives its dirty data to the backlog, and continues afterwards.
 
-use super::{
-    send::is_quota,
-    state::{Batch, File, Mapping, State},
-};
+use super::state::{Batch, File, Mapping, State};
 use crate::{error::Error, link::Session, outbox::Entry, program::Program};
 use dfs_proto::{
     change::{CommitBytes, FileCommit},
@@ -178,7 +175,7 @@ impl State {
         let mut entries = base.entries(segments, mtime, kill_privileges);
         // No quota refuses a late change, so a mapping could otherwise exceed it without a limit.
         let is_over_quota =
-            self.errors.refusal.as_ref().is_some_and(is_quota) && self.buffer.has_pages();
+            self.errors.refusal.as_ref().is_some_and(Error::is_quota) && self.buffer.has_pages();
         for entry in &mut entries {
             entry.step.is_void |= is_over_quota;
         }

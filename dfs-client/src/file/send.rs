@@ -381,24 +381,16 @@ impl File {
     }
 }
 
-/// Whether the master refused because of a quota.
-pub(super) fn is_quota(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Refused(FsError::QuotaOfBytes { .. } | FsError::QuotaOfInodes { .. })
-    )
-}
-
 /// Whether a quota or a full disk is the reason of a refusal.
 pub(super) fn lacks_space(error: &Error) -> bool {
-    is_quota(error) || matches!(error, Error::Refused(FsError::NoSpace(_)))
+    error.is_quota() || matches!(error, Error::Refused(FsError::NoSpace(_)))
 }
 
 /// Ignores a quota error of the flush before an independent change, which may free space. The next
 /// fsync or close reports the error.
 pub(crate) fn ignore_quota_error(done: Result<(), Error>) -> Result<(), Error> {
     match done {
-        Err(error) if is_quota(&error) => Ok(()),
+        Err(error) if error.is_quota() => Ok(()),
         done => done,
     }
 }

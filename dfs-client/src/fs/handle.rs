@@ -390,6 +390,22 @@ impl OpenFile {
         kill_privileges: bool,
     ) -> Result<(), Error> {
         self.file.check_lost()?;
+        (self.core.master.after_removals(|| self.check_room(range))).await?;
+        if keep_size {
+            return Ok(());
+        }
+        let added = FileRange {
+            start: self.file.size(),
+            end: range.end,
+        };
+        if let Some(done) = self.try_zero(added, kill_privileges) {
+            return done;
+        }
+        let extend = RangeMode::Extend;
+        self.file.fallocate(range, extend, kill_privileges).await
+    }
+
+    async fn check_room(&self, range: FileRange) -> Result<(), Error> {
         let space = self.core.master.statfs(self.inode(), SPACE_WAIT).await;
         // All stored data may already lie inside the range.
         let needed = range.len().saturating_sub(self.attr().stored);
@@ -403,18 +419,7 @@ impl OpenFile {
             let why = format!("{needed} bytes are asked for and {free} are free");
             return Err(FsError::NoSpace(why).into());
         }
-        if keep_size {
-            return Ok(());
-        }
-        let added = FileRange {
-            start: self.file.size(),
-            end: range.end,
-        };
-        if let Some(done) = self.try_zero(added, kill_privileges) {
-            return done;
-        }
-        let extend = RangeMode::Extend;
-        self.file.fallocate(range, extend, kill_privileges).await
+        Ok(())
     }
 
     /// fallocate(2) with PUNCH_HOLE or ZERO_RANGE: turns `range` into a hole. If `extend`, the file

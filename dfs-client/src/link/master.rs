@@ -7,6 +7,7 @@ mod clock;
 mod distance;
 mod drain;
 mod group;
+mod removals;
 mod renewal;
 mod succession;
 
@@ -122,6 +123,7 @@ pub(crate) struct Master {
     pub(crate) backlog: Backlog,
     /// Acknowledged changes that are or may be lost.
     pub(crate) lost: Losses,
+    pub(crate) removals: removals::Removals,
     /// Cancelled when the client stops, which ends its background work.
     pub(crate) stopped: CancellationToken,
     /// Cancelled once a successor's cache holder takes invalidations.
@@ -202,6 +204,7 @@ impl Master {
             is_denied: watch::Sender::new(false),
             backlog: Backlog::new(journal.clone()),
             lost: Losses::new(journal.clone()),
+            removals: removals::Removals::new(),
             journal,
             recorded: Mutex::default(),
             stopped: CancellationToken::new(),

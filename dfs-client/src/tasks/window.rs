@@ -252,24 +252,28 @@ async fn close_released(core: &Core, session: &Session) {
         core.master.open_outbox(session).await;
         // The leases protect late changes until their delivery.
         core.master.backlog.until_clear_for(&[]).await;
-        loop {
-            let _no_acquisition = core.closing.read().await;
-            let inodes = session
-                .window
-                .lock()
-                .leases
-                .take_closable(CLOSE_MAX, core.now());
-            if inodes.is_empty() {
-                break;
-            }
-            let close = Change::Close {
-                inodes: inodes.clone(),
-            };
-            if let Err(error) = core.master.change(session, close).await {
-                tracing::debug!("could not close directories at the master: {error}");
-                session.window.lock().leases.close_later(inodes);
-                break;
-            }
+        close_directories(core, session).await;
+    }
+}
+
+/// Closes the directories that are released or idle now.
+pub(super) async fn close_directories(core: &Core, session: &Session) {
+    loop {
+        let _no_acquisition = core.closing.read().await;
+        let inodes = session
+            .window
+            .lock()
+            .leases
+            .take_closable(CLOSE_MAX, core.now());
+        if inodes.is_empty() {
+            return;
+        }
+        let close = Change::Close {
+            inodes: inodes.clone(),
+        };
+        if let Err(error) = core.master.change(session, close).await {
+            tracing::debug!("could not close directories at the master: {error}");
+            return session.window.lock().leases.close_later(inodes);
         }
     }
 }

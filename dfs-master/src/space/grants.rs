@@ -18,7 +18,7 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
     session::{Scope, SpaceGrant},
-    timing::{CLOSE_AWAITED, COLLECTION_MAX},
+    timing::COLLECTION_MAX,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -96,8 +96,6 @@ struct Holder {
     recalled: Option<Duration>,
     /// Bytes of recently deleted files, and the time of the last deletion.
     deleted: (u64, Duration),
-    /// The end of the current wait for delayed closes.
-    closing_until: Duration,
 }
 
 /// A truncated file, whose writer has the first right to the freed bytes.
@@ -246,7 +244,7 @@ impl Grants {
             let left = before
                 .map_or(limit, |before| before.used.max(limit))
                 .saturating_sub(used);
-            if demand.growth > left && demand.growth - left > self.closing(demand.session, now) {
+            if demand.growth > left {
                 return Err(refusal);
             }
             let refills = self.other_refills(demand.inode, now).map(|r| &r.missing);
@@ -263,17 +261,6 @@ impl Grants {
             refill.exempt_below = stored_after;
         }
         Ok(Ok(unclaimed))
-    }
-
-    /// Bytes that a session has just deleted, and that quotas may still count. Each batch of
-    /// deletions causes one short wait, so steady deletions cannot postpone a refusal.
-    fn closing(&mut self, session: SessionId, now: Duration) -> u64 {
-        let holder = self.holders.entry(session).or_default();
-        let (bytes, at) = holder.deleted;
-        if now < at + CLOSE_AWAITED && now >= holder.closing_until + CLOSE_AWAITED {
-            holder.closing_until = at + CLOSE_AWAITED;
-        }
-        if now < holder.closing_until { bytes } else { 0 }
     }
 
     /// The stored size below which a file's commits are exempt from quota limits, if any.
@@ -301,7 +288,6 @@ impl Grants {
 
     fn claim(&mut self, demand: &Demand, bytes: u64, growth: u64) {
         let holder = self.holders.entry(demand.session).or_default();
-        holder.closing_until = Duration::ZERO;
         holder.deleted.0 = holder.deleted.0.saturating_sub(growth);
         holder.claims.push(Claim {
             bytes,

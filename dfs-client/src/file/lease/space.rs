@@ -2,6 +2,7 @@
 
 use crate::{
     error::Error,
+    file::core::Core,
     file::{File, send::lacks_space},
     write::Charge,
 };
@@ -123,11 +124,9 @@ impl File {
             )
         };
         let write = (self.inode, FileRange::of(offset, u64::from(len)));
-        let asked = self
-            .core
-            .grants
-            .ask(&self.core.master, account, write)
-            .await?;
+        let Core { master, grants, .. } = &*self.core;
+        let ask = || grants.ask(master, account.clone(), write);
+        let asked = master.after_removals(ask).await?;
         Ok(asked.map(|admission| {
             self.state.lock().account = Some(admission.account);
             (admission.charge, admission.write_through)

@@ -23,6 +23,7 @@ use dfs_proto::{
     },
     view::View,
 };
+use futures::future::Either;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tarpc::{client::RpcError, context::Context};
@@ -185,10 +186,13 @@ impl Master {
     ) -> Result<Answered, Error> {
         loop {
             let round = self.backlog.fenced();
-            match self
-                .send_change((session, round), change, extra, releases_lease(change))
-                .await
-            {
+            let send = || self.send_change((session, round), change, extra, releases_lease(change));
+            // A close may be waiting for the release.
+            let sent = match releases_lease(change) {
+                true => Either::Left(send()),
+                false => Either::Right(self.after_removals(send)),
+            };
+            match sent.await {
                 Err(Error::Refused(FsError::Lapsed)) => self.outwait_lapse(session, round).await?,
                 outcome => return outcome,
             }

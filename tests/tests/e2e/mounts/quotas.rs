@@ -9,7 +9,7 @@ use dfs_tests::{
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::fs::{FileExt, MetadataExt},
+    os::unix::fs::{FileExt, MetadataExt, symlink},
     path::Path,
     time::Duration,
 };
@@ -287,4 +287,37 @@ fn space_grants_follow_renames_deletions_and_lowered_quotas() {
     );
     assert!(fill(&at.join("text"), MIB).is_err_and(|e| is_over(&e)));
     cluster.end();
+}
+
+#[test]
+fn a_removal_makes_room_for_the_next_call() {
+    type Call = fn(&Path) -> io::Result<()>;
+    let cluster = cluster(1);
+    let root = cluster.path().join("d");
+    fs::create_dir(&root).expect("a directory");
+    quota(&format!("set {} --bytes 4MiB --inodes 3", root.display()));
+    let (kept, new) = (root.join("kept"), root.join("new"));
+    File::create(&kept).expect("creates");
+    let calls: [(Call, Call); 3] = [
+        (|at| fill(at, 4 * MIB), |at| fs::remove_file(at)),
+        (|at| fs::create_dir(at), |at| fs::remove_dir(at)),
+        (|at| symlink("kept", at), |at| fs::remove_file(at)),
+    ];
+    for (make, remove) in calls.iter().cycle().take(30) {
+        make(&new).expect("fits after the last removal");
+        let error = File::create(root.join("more")).expect_err("there is no inode left");
+        assert!(is_over(&error), "{error}");
+        remove(&new).expect("removes");
+    }
+    for round in 0..10 {
+        fs::remove_file(&kept).expect("removes");
+        let open = File::create(&kept).expect("creates");
+        open.sync_all().expect("syncs");
+        fill(&new, 4 * MIB).expect("fits");
+        fs::remove_file(&new).expect("removes");
+        match round % 2 {
+            0 => open.write_all_at(&vec![1; 1 << 20], 0).expect("fits"),
+            _ => kernel::fallocate(&open, 0, 0, MIB).expect("fits"),
+        }
+    }
 }
