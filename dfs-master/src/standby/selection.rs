@@ -21,7 +21,7 @@ const STANDBYS: usize = 2;
 const ELIGIBLE_FOR: Duration = Duration::from_secs(15);
 /// A standby counts as following for this long after a poll. A long poll lasts at most 2.5 s.
 const FOLLOWING_FOR: Duration = Duration::from_secs(4);
-/// For this long after its start, a master selects only minions that already have a copy.
+/// For this long after its start, a master waits for the polls of minions that may have a copy.
 const STARTUP_WAIT: Duration = Duration::from_secs(3);
 /// Grace period before a standby copy counts as missing.
 const GRACE: Duration = Duration::from_secs(60);
@@ -139,7 +139,7 @@ impl Standbys {
             let have = known.get(&one.minion).and_then(|known| known.have.as_ref());
             (std::cmp::Reverse(reach(have)), one.minion)
         });
-        let early = now < self.since + STARTUP_WAIT;
+        let early = self.is_early(all, now);
         let mut chosen: Vec<&StandbyCandidate> = Vec::new();
         for one in self.chosen.iter().filter_map(|minion| of(*minion)) {
             let elsewhere = |other: &&&StandbyCandidate| other.host != one.host;
@@ -171,6 +171,12 @@ impl Standbys {
             }
         }
         self.chosen = chosen.iter().map(|one| one.minion).collect();
+    }
+
+    /// Whether a minion with a copy may still be about to send its first poll.
+    fn is_early(&self, all: &[StandbyCandidate], now: Duration) -> bool {
+        let is_awaited = |one: &StandbyCandidate| !self.known.contains_key(&one.minion);
+        now < self.since + STARTUP_WAIT && all.iter().any(is_awaited)
     }
 
     fn have(&self, minion: MinionId) -> Option<&Kept> {
@@ -236,18 +242,9 @@ impl Standbys {
                 if have.epoch == epoch { have.index } else { 0 },
             ))
         });
-        // Existing standbys poll soon after the master starts.
-        let is_awaited = |one: &StandbyCandidate| !self.known.contains_key(&one.minion);
-        let is_early = now < self.since + STARTUP_WAIT && all.iter().any(is_awaited);
-        copies
-            .max()
-            .map(|(_, index)| index)
-            .or(is_early.then_some(0))
-    }
-
-    /// Whether a minion has a copy from before this master's start, and may simply continue it.
-    pub fn resumes(&self, minion: MinionId, now: Duration) -> bool {
-        now < self.since + STARTUP_WAIT && self.have(minion).is_some_and(is_whole)
+        let is_expected = self.is_early(all, now) || !self.chosen.is_empty();
+        let best = copies.max().map(|(_, index)| index);
+        best.or(is_expected.then_some(0))
     }
 
     /// Returns the oldest log segment that a standby may still need.
@@ -374,10 +371,12 @@ mod tests {
 
     #[test]
     fn two_standbys_are_chosen_on_different_hosts_and_stay_until_dead() {
-        let mut standbys = asked(1);
+        let mut standbys = Standbys::of(at(0));
+        standbys.hear(MinionId(2), None, at(1));
         standbys.choose(&three(ALIVE), at(1));
-        assert!(chosen(&standbys).is_empty(), "the startup wait is not over");
-        standbys.choose(&three(ALIVE), at(3));
+        assert!(chosen(&standbys).is_empty(), "another may have a copy");
+        standbys = asked(1);
+        standbys.choose(&three(ALIVE), at(1));
         assert_eq!(chosen(&standbys), [1, 3]);
         let suspect = [Liveness::Suspect, Liveness::Alive, Liveness::Alive];
         standbys.choose(&three(suspect), at(5));
@@ -485,8 +484,10 @@ mod tests {
             "nobody has polled"
         );
         assert_eq!(standbys.covered(&all, 5, at(3)), None);
-        standbys.hear(MinionId(1), kept(5, 100), at(3));
         standbys.hear(MinionId(2), None, at(3));
+        standbys.choose(&all, at(3));
+        assert_eq!(standbys.covered(&all, 5, at(3)), Some(0), "a copy is due");
+        standbys.hear(MinionId(1), kept(5, 100), at(3));
         standbys.choose(&all, at(3));
         assert_eq!(standbys.covered(&all, 5, at(3)), Some(100));
         standbys.hear(MinionId(2), kept(5, 90), at(3));

@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 /// Maximum duration of a standby minion's long poll.
 const HANG: Duration = Duration::from_millis(2500);
-/// The interval at which a backup checks for its checkpoint.
+/// The interval at which an image checks for its checkpoint.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn stopped(error: GroupError) -> FsError {
@@ -74,8 +74,8 @@ pub(crate) async fn keep(
         let (all, now) = (standby.standby_candidates(), standby.now());
         let mut standbys = standby.holders.lock();
         standbys.hear(minion, have, now);
-        // Each `fsync` after a restart waits for a standby, so this one must not wait for a tick.
-        if !is_replaced && !standbys.is_chosen(minion) && standbys.resumes(minion, now) {
+        // Each `fsync` waits for a standby, so the first one must not wait for a tick.
+        if !is_replaced && !standbys.is_chosen(minion) {
             standbys.choose(&all, now);
         }
         (
@@ -174,9 +174,11 @@ async fn image(
     {
         return Ok(Some(part));
     }
-    if !wants_image(have) || standby.reader.checkpointed().index == 0 {
+    if !wants_image(have) {
         return Ok(None);
     }
+    // A new file system has no checkpoint yet.
+    until_checkpointed(standby, 1).await?;
     let rows = standby.reader.image()?;
     let index = rows.position().index;
     let oldest = standby
@@ -234,11 +236,7 @@ async fn begin_backup(standby: &StandbyState) -> Result<(Recipient, StreamSpot),
     begun
 }
 
-async fn begin_image(
-    standby: &StandbyState,
-    number: u64,
-) -> Result<(Recipient, StreamSpot), FsError> {
-    let upto = standby.reader.applied();
+async fn until_checkpointed(standby: &StandbyState, upto: u64) -> Result<(), FsError> {
     while standby.reader.checkpointed().index < upto {
         if let Some(why) = standby.reader.checkpoint_failure() {
             return Err(FsError::Unavailable(format!(
@@ -248,6 +246,14 @@ async fn begin_image(
         standby.host.group.checkpoint().await.map_err(stopped)?;
         sleep(POLL_INTERVAL).await;
     }
+    Ok(())
+}
+
+async fn begin_image(
+    standby: &StandbyState,
+    number: u64,
+) -> Result<(Recipient, StreamSpot), FsError> {
+    until_checkpointed(standby, standby.reader.applied()).await?;
     let rows = standby.reader.image()?;
     let oldest = standby.host.group.segment_after(rows.position().index);
     let oldest = oldest.await.map_err(stopped)?;

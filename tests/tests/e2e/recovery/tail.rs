@@ -67,23 +67,24 @@ fn an_fsync_returns_only_with_a_standby_copy_or_an_alarm() {
         ..Shape::default()
     });
     cluster.announce(logs::MINION_DOWN);
-    let standbys = wait_standbys(&cluster);
     let is_alarmed = |status: &Status| {
         status
             .alarms
             .iter()
             .any(|one| one.what.starts_with("No minion has a current copy"))
     };
+    // The rule holds from the start, before a new cluster has its first copy.
     for number in 0..20 {
         let applied = cluster.status().log.1;
         assert!(works(cluster.path(), &number.to_string()));
         let status = cluster.status();
-        let has_more = |one: &StandbyStatus| status.log.2 - one.behind > applied;
+        let has_more = |one: &StandbyStatus| one.whole && status.log.2 - one.behind > applied;
         assert!(
             status.standby_copies.iter().any(has_more) || is_alarmed(&status),
             "{status:?}"
         );
     }
+    let standbys = wait_standbys(&cluster);
     standbys
         .iter()
         .for_each(|one| cluster.minions[*one].freeze());
