@@ -5,7 +5,10 @@
 //! and lets programs replace data on a full cluster, since every overwrite takes new space first.
 
 use crate::minions::{Member, Roster};
-use dfs_proto::{block::Copies, minion::Liveness};
+use dfs_proto::{
+    block::Copies,
+    minion::{DiskState, Liveness},
+};
 use std::collections::BTreeMap;
 
 /// Free bytes that a disk needs for a new block when too few disks have space for a whole one.
@@ -94,22 +97,40 @@ fn staying(roster: &Roster) -> Vec<&Member> {
 
 /// Free bytes of each minion. Data folders on one file system share its free space evenly.
 fn shares(members: &[&Member], tier: Tier) -> Vec<u64> {
-    let mut folders: BTreeMap<u64, u64> = BTreeMap::new();
-    for volume in members.iter().flat_map(|m| disks(m)).filter_map(|d| d.1) {
-        *folders.entry(volume).or_default() += 1;
-    }
-    let share = |(free, volume): (u64, Option<u64>)| {
-        free.saturating_sub(tier.headroom()) / volume.map_or(1, |volume| folders[&volume])
+    let volume = |member: &Member, disk: &DiskState| match member.heartbeats {
+        0 if member.liveness != Liveness::Alive => likely_volume(members, member, disk),
+        _ => member.volumes.get(&disk.disk).copied(),
     };
-    let sum = |member: &&Member| disks(member).map(share).fold(0, u64::saturating_add);
+    let mut folders: BTreeMap<u64, u64> = BTreeMap::new();
+    for member in members {
+        for volume in disks(member).filter_map(|disk| volume(member, disk)) {
+            *folders.entry(volume).or_default() += 1;
+        }
+    }
+    let sum = |member: &&Member| {
+        let share = |disk: &DiskState| {
+            let sharers = volume(member, disk).map_or(1, |volume| folders[&volume]);
+            disk.bytes_free.saturating_sub(tier.headroom()) / sharers
+        };
+        disks(member).map(share).fold(0, u64::saturating_add)
+    };
     members.iter().map(sum).collect()
 }
 
-/// Free bytes and file system of each working disk.
-fn disks(member: &Member) -> impl Iterator<Item = (u64, Option<u64>)> {
-    let working = member.disks.iter().filter(|disk| disk.failed.is_none());
-    working.map(|disk| (disk.bytes_free, member.volumes.get(&disk.disk).copied()))
+/// Only heartbeats name file systems, and a minion that was lost before this leader began has sent none.
+/// Its disk is taken for that of another minion on its host, if both have the same size.
+fn likely_volume(members: &[&Member], lost: &Member, disk: &DiskState) -> Option<u64> {
+    let is_beside = |other: &&&Member| other.registration.host == lost.registration.host;
+    members.iter().filter(is_beside).find_map(|other| {
+        let twin = disks(other).find(|twin| twin.bytes_total == disk.bytes_total)?;
+        other.volumes.get(&twin.disk).copied()
+    })
 }
+
+fn disks(member: &Member) -> impl Iterator<Item = &DiskState> {
+    member.disks.iter().filter(|disk| disk.failed.is_none())
+}
+
 /// Returns the bytes that can be stored `copies` times on distinct minions with `rooms` bytes free.
 /// This is the largest `b` with `sum(min(room, b)) >= copies * b`.
 fn logical_bytes(rooms: &[u64], copies: u32) -> u64 {
