@@ -78,23 +78,34 @@ pub fn render_failure(
     frame(location, verdict, now, content)
 }
 
-/// The document that replaces every view while no master leads. `alarms` are those of one master.
+/// The document that replaces every view while no master leads. `alarms` are those of one master, and `up` is
+/// the command that starts the daemons of a private cluster.
 pub fn render_leaderless(
     location: &Location,
-    group: &GroupStatus,
-    alarms: &[Alarm],
+    (group, alarms): (&GroupStatus, &[Alarm]),
+    up: Option<&str>,
     now: Timestamp,
 ) -> String {
-    let sentence = format!("failing: no master leads; {}.", group.margin());
-    let next_step = alarms.first().map_or(
-        format!("Start the silent masters with {}.", advice::start("master")),
-        |one| format!("{} {}", one.what, one.remedy),
-    );
-    render_failure(
+    let (answering, voters) = group.voters();
+    let is_quorate = answering > voters / 2;
+    let sentence = match is_quorate {
+        true => "failing: no master leads, although a majority answers.".to_owned(),
+        false => format!("failing: no master leads; {}.", group.margin()),
+    };
+    let next_step = match alarms.first() {
+        Some(one) => format!("{} {}", one.what, one.remedy),
+        None if is_quorate => {
+            "An election takes a few seconds. If it does not end, run `dfs status`.".to_owned()
+        }
+        None => format!("Start the silent masters with {}.", advice::start("master")),
+    };
+    let verdict = Health::Failing.word();
+    let banner = banner(verdict, &sentence, &next_step, up.filter(|_| !is_quorate));
+    frame(
         location,
-        (Some(Health::Failing), &sentence, &next_step),
-        group,
+        verdict,
         now,
+        html! { (banner) (views::masters(group)) },
     )
 }
 

@@ -13,6 +13,7 @@ use dfs_proto::{
     time::Timestamp,
 };
 use maud::{Markup, html};
+use std::collections::BTreeSet;
 
 /// The input of a view.
 pub(crate) struct Scene<'a> {
@@ -125,12 +126,16 @@ pub struct Removed {
     pub exists: bool,
     /// The time of the first snapshot that has it there.
     pub first_snapshot: Option<Timestamp>,
+    /// A snapshot for each state of the earlier files of this path, such as one that an editor has replaced.
+    pub earlier_snapshots: Vec<Timestamp>,
     /// The removals of the path itself, or of the nearest missing directory above it.
     pub own: Vec<RemovedName>,
     /// The number of names in the path that those have had.
     pub own_depth: usize,
     /// The removals in a present directory. They have a next page if the search has stopped early.
     pub inside: Option<RemovedNames>,
+    /// The first present names in it.
+    pub names: BTreeSet<Name>,
     /// The first present subdirectories.
     pub subdirectories: Vec<Name>,
     /// Whether there may be further ones.

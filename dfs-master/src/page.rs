@@ -110,7 +110,7 @@ fn document(member: &Member, leader: Option<Arc<Leader>>, location: &Location) -
 fn without_facts(member: &Member, location: &Location) -> String {
     let (now, group) = (member.host.clock.wall(), member.status());
     let Some(leader) = group.leader().map(|one| group.name(one)) else {
-        return render_leaderless(location, &group, &member.findings(), now);
+        return render_leaderless(location, (&group, &member.findings()), None, now);
     };
     let sentence = format!("This master follows {leader}, but gets no verdict from it.");
     let step = "The leader is busy. Run `dfs status`.";

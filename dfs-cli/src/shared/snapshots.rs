@@ -272,7 +272,11 @@ pub(crate) fn unknown(name: &str) -> Failure {
 
 impl Instant {
     pub(crate) fn parse(text: &str) -> Result<Instant, Failure> {
-        let time = parse_instant(text, SystemClock.wall())?;
+        let now = SystemClock.wall();
+        let exact = |time: Timestamp| {
+            times::parse_exact(text, now).map_or(time, |all| time.min(*all.end()))
+        };
+        let time = parse_instant(text, now)?.map(exact);
         Ok(time.map_or_else(|| Instant::Name(text.trim().to_owned()), Instant::Time))
     }
 

@@ -53,10 +53,11 @@ pub(crate) fn explain(target: &Target, refusal: UndoRefusal) -> String {
              it between two snapshots. `dfs history` lists the removed names of a directory"
                 .to_owned()
         }
-        UndoRefusal::NameInUse => format!(
-            "the name is in use again, or a database's log has changed beside it; move it away, or \
-             choose another: dfs undo {path} --as NAME"
-        ),
+        UndoRefusal::NameInUse => {
+            "the name is in use again, perhaps by an earlier undo, or a database's log has changed beside it; \
+             move it away, or repeat this command with --as NAME"
+                .to_owned()
+        }
         UndoRefusal::NoSnapshot(oldest) => format!(
             "no snapshot is that old; the oldest is from {}. Use that time, or keep more with `dfs \
              snapshot keep`",

@@ -78,52 +78,73 @@ fn undo(private: &Private<'_>, path: &Location, one: &RemovedName, is_only: bool
     }
 }
 
+/// The removals of one row.
+struct Group<'a> {
+    names: Vec<&'a RemovedName>,
+    /// Whether the names were used again. An undo in the directory knows only the last loss of each free name.
+    is_covered: bool,
+}
+
 /// The removals in a directory, newest first. The many names of one command share a row.
-fn grouped(all: &[RemovedName]) -> Vec<Vec<&RemovedName>> {
-    let (mut commands, mut rows) = (BTreeMap::<u64, Vec<_>>::new(), Vec::new());
-    for one in all {
-        match one.command.filter(|_| one.is_only) {
-            Some(command) => commands.entry(command).or_default().push(one),
-            None => rows.push(vec![one]),
+fn grouped(found: &Removed, is_root: bool) -> Vec<Group<'_>> {
+    let (mut commands, mut rows, mut previous) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), None);
+    let alone = |one| Group {
+        names: vec![one],
+        is_covered: false,
+    };
+    for one in found.inside.iter().flat_map(|page| &page.all) {
+        let is_covered =
+            previous.replace(&one.name) == Some(&one.name) || found.names.contains(&one.name);
+        // The root has no parent that could take a copy.
+        match one.command.filter(|_| !(is_covered && is_root)) {
+            Some(command) => commands.entry((command, is_covered)).or_default().push(one),
+            None => rows.push(alone(one)),
         }
     }
-    for names in commands.into_values() {
+    for ((_, is_covered), names) in commands {
         match names.len() > ROWS_SHOWN {
-            true => rows.push(names),
-            false => rows.extend(names.into_iter().map(|one| vec![one])),
+            true => rows.push(Group { names, is_covered }),
+            false => rows.extend(names.into_iter().map(alone)),
         }
     }
-    rows.sort_by_key(|names| Reverse(names[0].removed));
+    rows.sort_by_key(|group| Reverse(group.names[0].removed));
     rows
+}
+
+/// The description of a row in the present directory, and its command.
+fn undo_of(private: &Private<'_>, here: &Location, group: &Group<'_>) -> (Markup, String) {
+    let (names, first) = (&group.names, group.names[0]);
+    if let [one] = names[..] {
+        let name = one.name.as_bytes();
+        return (
+            describe(name, one),
+            undo(private, &here.below(name), one, one.is_only),
+        );
+    }
+    let what = html! {
+        (count(names.len() as u64, "name"))
+        small { @for one in &names[..NAMES_SHOWN] { (text(one.name.as_bytes())) ", " } "…" }
+    };
+    let before = names.iter().map(|one| one.snapshot).min();
+    match before.filter(|_| group.is_covered) {
+        Some(before) => (
+            what,
+            format!(
+                "{} --at={}",
+                (private.undo)(&here.path()),
+                utc_exact(before)
+            ),
+        ),
+        None => (what, undo(private, here, first, false)),
+    }
 }
 
 fn removed(scene: &Scene<'_>, private: &Private<'_>, found: &Removed) -> Markup {
     let here = scene.location;
-    let groups = grouped(found.inside.as_ref().map_or(&[], |page| &page.all));
-    let inside = groups.iter().take(ROWS_MAX).map(|names| match names[..] {
-        [one] => {
-            let name = one.name.as_bytes();
-            row(
-                scene,
-                private,
-                describe(name, one),
-                one,
-                undo(private, &here.below(name), one, one.is_only),
-            )
-        }
-        _ => {
-            let what = html! {
-                (count(names.len() as u64, "name"))
-                small { @for one in &names[..NAMES_SHOWN] { (text(one.name.as_bytes())) ", " } "…" }
-            };
-            row(
-                scene,
-                private,
-                what,
-                names[0],
-                undo(private, here, names[0], false),
-            )
-        }
+    let groups = grouped(found, here.names.is_empty());
+    let inside = groups.iter().take(ROWS_MAX).map(|group| {
+        let (what, undo) = undo_of(private, here, group);
+        row(scene, private, what, group.names[0], undo)
     });
     let path = here.above(found.own_depth);
     let own = found.own.iter().take(ROWS_MAX);
@@ -219,7 +240,10 @@ fn snapshots(scene: &Scene<'_>) -> Markup {
     // The root has no parent that could take a copy.
     let copied = found.zip(scene.location.names.last());
     let has_path = |at: Timestamp| {
-        copied.is_none_or(|((_, found), _)| found.first_snapshot.is_some_and(|first| first <= at))
+        copied.is_none_or(|((_, found), _)| {
+            found.first_snapshot.is_some_and(|first| first <= at)
+                || found.earlier_snapshots.contains(&at)
+        })
     };
     let copy = |at: &[u8]| match copied {
         Some(((private, _), name)) => {

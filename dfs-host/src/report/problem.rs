@@ -139,7 +139,7 @@ problems! {
         format!("Start that master with {}. If its machine is lost, run `sudo dfs invite all` on another master, and paste that line on a new machine.", advice::start("master")),
     ).clause(format!("{answering} of {voters} masters answer: {silent}; {margin}"));
     MasterBehind MASTER_BEHIND "master_behind" { name: String, why: String, margin: String } => say(
-        format!("Master {name} {why}; {margin}."),
+        format!("A master lags: {name} {why}; {margin}."),
         "Watch its progress with `dfs master list`, and stop no other master meanwhile. If it does not gain, give it more room, or a faster disk or link.",
     ).clause(format!("master {name} {why}; {margin}")).about(name);
     TwoVoters TWO_VOTERS "two_voters" {} => say(

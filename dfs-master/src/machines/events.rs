@@ -188,7 +188,10 @@ pub(crate) async fn record_outage(leader: &Leader) -> Result<(), FsError> {
     let Some(length) = shortest.filter(|length| *length >= OUTAGE_AFTER) else {
         return Ok(());
     };
-    let length = span(length.as_secs() * 1000);
+    let length = match length.as_secs() {
+        seconds @ 60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
+        seconds => span(seconds * 1000),
+    };
     let text = format!("no master led for {length}, so programs waited");
     let (key, end) = (("outage".to_owned(), String::new()), String::new());
     let news = vec![(key.clone(), Some(Fact { text, end })), (key, None)];

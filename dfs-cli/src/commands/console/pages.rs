@@ -104,7 +104,9 @@ impl Pages {
                 &GroupStatus::default(),
                 now,
             ),
-            Failed::Leaderless(group, alarms) => render_leaderless(location, group, alarms, now),
+            Failed::Leaderless(group, alarms) => {
+                render_leaderless(location, (group, alarms), self.up.as_deref(), now)
+            }
         }
     }
 
@@ -125,10 +127,14 @@ impl Pages {
 
     async fn fetch(&mut self, location: &Location) -> Result<String, Failed> {
         let attempt = async |_| {
-            let admin = match self.admin.take() {
-                Some(admin) => admin,
-                None => Admin::reach(self.masters.clone(), TIMEOUT).await?,
-            };
+            if let Some(admin) = self.admin.take() {
+                match self.view(&admin, location).await {
+                    // That master may hang, while another one leads.
+                    Err(failure) if failure.cause().is_some() => {}
+                    outcome => return outcome.inspect(|_| self.admin = Some(admin)),
+                }
+            }
+            let admin = Admin::reach(self.masters.clone(), TIMEOUT).await?;
             let document = self.view(&admin, location).await?;
             // A mount ends each relayed link after some minutes.
             self.admin = Some(admin).filter(|_| !self.is_relayed);
@@ -150,19 +156,22 @@ impl Pages {
                 "The console cannot read the cluster.",
                 failure.to_string(),
             ),
-            Ok(Err(failure)) => match timeout(DESCRIPTION_TIMEOUT, self.leaderless()).await {
-                Ok(Some(leaderless)) => return Err(leaderless),
-                _ => (
+            failed => match (
+                timeout(DESCRIPTION_TIMEOUT, self.leaderless()).await,
+                failed,
+            ) {
+                (Ok(Some(leaderless)), _) => return Err(leaderless),
+                (_, Ok(Err(failure))) => (
                     failing,
                     "The console reaches no leading master.",
                     failure.to_string(),
                 ),
+                _ => (
+                    failing,
+                    "The leading master does not answer in time.",
+                    "Run `dfs status`.".to_owned(),
+                ),
             },
-            Err(_) => (
-                failing,
-                "The leading master does not answer in time.",
-                "Run `dfs status`.".to_owned(),
-            ),
         };
         Err(Failed::Unanswered(health, sentence, why))
     }

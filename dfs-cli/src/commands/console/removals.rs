@@ -44,8 +44,7 @@ pub(super) async fn search(admin: &Admin, location: &Location) -> Result<Removed
         .as_ref()
         .filter(|attr| attr.kind == FileKind::Directory);
     if let Some(directory) = directory.map(|attr| attr.inode) {
-        (found.subdirectories, found.has_more_subdirectories) =
-            subdirectories(admin, shown, directory).await?;
+        list(admin, shown, directory, &mut found).await?;
         let subject = Subject {
             directory,
             name: None,
@@ -63,9 +62,11 @@ pub(super) async fn search(admin: &Admin, location: &Location) -> Result<Removed
         (found.own, found.own_depth) = (own.unwrap_or_default().all, depth + 1);
         if let Some(present) = &present {
             let versions = if_offered(ask!(admin, shown, history_as(asker, subject, None)).await)?;
-            let mut versions = versions.unwrap_or_default().entries.into_iter();
-            let first = versions.find(|one| one.attr.inode == present.inode);
-            found.first_snapshot = first.map(|first| first.snapshot);
+            let versions = versions.unwrap_or_default().entries.into_iter();
+            let (own, earlier): (Vec<_>, _) =
+                versions.partition(|one| one.attr.inode == present.inode);
+            found.first_snapshot = own.first().map(|first| first.snapshot);
+            found.earlier_snapshots = earlier.iter().map(|one| one.snapshot).collect();
         }
         break;
     }
@@ -83,20 +84,23 @@ async fn find(admin: &Admin, location: &Location, depth: usize) -> Result<Option
     if_there(admin.find(&place, true).await)
 }
 
-/// The first subdirectories, and whether there may be further ones.
-async fn subdirectories(
+/// Adds the first names and subdirectories of a directory.
+async fn list(
     admin: &Admin,
     shown: &str,
     directory: InodeId,
-) -> Result<(Vec<Name>, bool), Failure> {
+    found: &mut Removed,
+) -> Result<(), Failure> {
     let listing = ask!(admin, shown, list(directory, 0, ENTRIES_PER_ANSWER_MAX)).await?;
-    let below = listing
-        .entries
-        .into_iter()
-        .filter(|entry| entry.kind == FileKind::Directory);
-    let mut names = Vec::from_iter(below.map(|entry| entry.name));
-    let has_more = !listing.complete || names.len() > SUBDIRECTORIES_MAX;
-    names.sort();
-    names.truncate(SUBDIRECTORIES_MAX);
-    Ok((names, has_more))
+    for entry in listing.entries {
+        if entry.kind == FileKind::Directory {
+            found.subdirectories.push(entry.name.clone());
+        }
+        found.names.insert(entry.name);
+    }
+    found.has_more_subdirectories =
+        !listing.complete || found.subdirectories.len() > SUBDIRECTORIES_MAX;
+    found.subdirectories.sort();
+    found.subdirectories.truncate(SUBDIRECTORIES_MAX);
+    Ok(())
 }

@@ -31,8 +31,6 @@ const RETRY: Duration = Duration::from_millis(50);
 /// Timeout of a dial that `--timeout` does not cover. A dial takes up to five round trips, which
 /// must fit several times on a link of 400 ms with loss.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The wait for one master's view of its group before the next master is asked too.
-const HEAD_START: Duration = Duration::from_secs(2);
 
 /// The state of a search among the masters of a group.
 struct Search<'a> {
@@ -214,12 +212,12 @@ async fn describe(keyring: &Keyring, master: &Address) -> Option<GroupStatus> {
     locator.masters(within(DIAL_TIMEOUT)).await.ok()?.ok()
 }
 
-/// The view of the first of these masters that answers.
+/// The view of the first of these masters that answers. A frozen one delays the others only briefly.
 pub(crate) async fn describe_any(keyring: &Keyring, masters: &[Address]) -> Option<GroupStatus> {
     let (mut waiting, mut asked) = (masters.iter(), FuturesUnordered::new());
     loop {
         asked.extend(waiting.next().map(|master| describe(keyring, master)));
-        if let Ok(answer) = timeout(HEAD_START, asked.next()).await
+        if let Ok(answer) = timeout(STAGGER, asked.next()).await
             && let Some(group) = answer?
         {
             return Some(group);

@@ -87,6 +87,45 @@ mod as_root {
         copies.iter().for_each(|line| _ = a.ok(line));
         a.ok("test -e m/many.a/300 -a ! -e m/many.a/new -a -e m/many.b/new");
     }
+
+    #[test]
+    fn history_follows_names_that_are_used_again() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        let history = up(&a, 1) + "history?path=";
+        let offered = |path: &str, part| buttons(&a, &format!("{history}{path}"), part);
+        a.ok(&format!(
+            "echo good > m/report; dfs snapshot create good {MASTER}; sed -i s/good/bad/ m/report"
+        ));
+        offered("/report", "--at")
+            .iter()
+            .for_each(|line| _ = a.ok(line));
+        a.ok("grep good m/report.*");
+
+        for content in ["one", "two"] {
+            a.ok(&format!(
+                "mkdir -p m/many; cd m/many; echo {content} | tee $(seq 20)"
+            ));
+            a.ok("rm m/many/*");
+        }
+        let ([second], [first]) = (
+            &offered("/many", "--removed")[..],
+            &offered("/many", "--at")[..1],
+        ) else {
+            panic!("{}", text(&a, &format!("{history}/many")));
+        };
+        a.ok(&format!(
+            "{first}; test $(grep -l one m/many.at-*/* | wc -l) = 20"
+        ));
+        a.ok(&format!(
+            "{second}; test $(grep -l two m/many/* | wc -l) = 20"
+        ));
+        let earlier = &offered("/many/20", "--removed")[0];
+        let repeated = a.ok(&format!("{earlier}; ! {earlier} 2>&1"));
+        assert!(
+            repeated.contains("repeat this command with --as"),
+            "{repeated}"
+        );
+    }
 }
 
 mod waiting_as_root {
@@ -126,8 +165,38 @@ mod waiting_as_root {
             &["no master leads", "Changes behind", "1 of 3 voters answer"],
         );
         wait::last(Duration::from_secs(15));
-        a.ok("dfs up m --data data");
+        a.ok(&buttons(&a, &url, "dfs up")[0]);
         until_shown(&a, &events, &["no master led for \\d+"]);
+    }
+
+    #[test]
+    fn frozen_masters_look_like_lost_ones() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        let url = up(&a, 3);
+        a.ok(&format!("dfs master lead master {MASTER}"));
+        until_shown(&a, &url, &["healthy"]);
+        a.ok("kill -STOP $(cat data/run/master.pid)");
+        wait::until(wait::PATIENCE, "the verdict of the next leader", || {
+            let page = text(&a, &url);
+            assert!(!page.contains("failing"), "{page}");
+            page.contains("2 of 3 masters answer")
+        });
+        a.ok("kill -STOP $(cat data/run/master-2.pid)");
+        until_shown(&a, &url, &["no master leads", "Changes behind"]);
+        a.ok("kill -CONT $(cat data/run/master{,-2}.pid)");
+    }
+
+    #[test]
+    fn a_shared_disk_counts_once_after_the_loss_of_a_minion_and_the_leader() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        a.ok("mkdir data; mount -t tmpfs -o size=12G tmpfs data");
+        let url = up(&a, 3);
+        a.ok(&format!("dfs master lead master {MASTER}"));
+        let size = || a.ok("df --output=size -BG m");
+        let before = size();
+        kill(&a, "{master,minion-1}");
+        until_shown(&a, &url, &["Minion 1 on a is dead"]);
+        assert_eq!(size(), before);
     }
 
     #[test]
