@@ -10,15 +10,18 @@ use tokio::{
     time::timeout,
 };
 
+/// The requests that share one round of closes.
+const WAITING_MAX: usize = 256;
+
 /// The requests that wait for the closes. A task sends those, because a cancelled close would leave its files closing.
 pub(crate) struct Removals {
-    asking: mpsc::UnboundedSender<oneshot::Sender<()>>,
-    asked: Mutex<mpsc::UnboundedReceiver<oneshot::Sender<()>>>,
+    asking: mpsc::Sender<oneshot::Sender<()>>,
+    asked: Mutex<mpsc::Receiver<oneshot::Sender<()>>>,
 }
 
 impl Removals {
     pub(super) fn new() -> Removals {
-        let (asking, asked) = mpsc::unbounded_channel();
+        let (asking, asked) = mpsc::channel(WAITING_MAX);
         let asked = Mutex::new(asked);
         Removals { asking, asked }
     }
@@ -26,7 +29,7 @@ impl Removals {
     /// Waits for requests. They continue when the result is dropped.
     pub(crate) async fn awaited(&self) -> Vec<oneshot::Sender<()>> {
         let (mut asked, mut waiting) = (self.asked.lock().await, Vec::new());
-        asked.recv_many(&mut waiting, usize::MAX).await;
+        asked.recv_many(&mut waiting, WAITING_MAX).await;
         waiting
     }
 }
@@ -43,8 +46,11 @@ impl Master {
                 Err(error) if error.is_quota() && !is_repeated => is_repeated = true,
                 outcome => return outcome,
             }
-            let (asking, closed) = oneshot::channel();
-            let _ = self.removals.asking.send(asking);
+            let closed = async {
+                let (asking, closed) = oneshot::channel();
+                let _ = self.removals.asking.send(asking).await;
+                closed.await
+            };
             let (what, after) = ("earlier removals", self.settings.operation_timeout);
             let closed = timeout(after, self.stopped.run_until_cancelled(closed)).await;
             closed.map_err(|_| self.timed_out(what, after, "see `dfs status`"))?;
