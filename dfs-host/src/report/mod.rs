@@ -15,5 +15,5 @@ pub use health::{Health, health, is_drained, is_full, minion_state};
 pub use problem::{Problem, kind};
 pub use reach::{probe_all, reach_alarm};
 pub use text::{
-    count, is_snapshot_time, moment, printable, shell_word, snapshot_time, span, thousands,
+    count, is_snapshot_time, moment, printable, shell_word, snapshot_time, span, thousands, titled,
 };

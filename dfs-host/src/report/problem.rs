@@ -6,7 +6,7 @@
 
 use super::{
     advice::{self, INVITE},
-    text::{count, shell_word, span},
+    text::{count, shell_word, span, titled},
 };
 use crate::{boot::unit_of, settings::show_bytes};
 use dfs_proto::{
@@ -131,7 +131,7 @@ problems! {
     ).private();
 
     NoLeader NO_LEADER "no_leader" { host: String, margin: String } => say(
-        format!("Master {host} reaches no leader: {margin}."),
+        format!("{} reaches no leader: {margin}.", titled("Master", &host)),
         format!("Start the silent masters with {}, or repair their network.", advice::start("master")),
     ).failure();
     MastersSilent MASTERS_SILENT "masters_silent" { answering: usize, voters: usize, silent: String, margin: String } => say(
@@ -141,21 +141,21 @@ problems! {
     MasterBehind MASTER_BEHIND "master_behind" { name: String, why: String, margin: String } => say(
         format!("A master lags: {name} {why}; {margin}."),
         "Watch its progress with `dfs master list`, and stop no other master meanwhile. If it does not gain, give it more room, or a faster disk or link.",
-    ).clause(format!("master {name} {why}; {margin}")).about(name);
+    ).clause(format!("{} {why}; {margin}", titled("master", &name))).about(name);
     TwoVoters TWO_VOTERS "two_voters" {} => say(
         "Two masters vote, so the loss of either stops the file system.",
         format!("Run `sudo dfs invite all`, and paste that line on a third machine. {}", advice::MORE_MASTERS),
     );
     SpareUnreachable SPARE_UNREACHABLE "spare_unreachable" { name: String, address: String } => say(
-        format!("The new master {name} cannot be reached at {address}."),
+        format!("The new {} cannot be reached at {address}.", titled("master", &name)),
         "Check with `sudo ss -ltnp` there that it listens. Then check its `listen` and `advertise`, and the firewall.",
     ).about(name);
     MasterTooOld MASTER_TOO_OLD "master_too_old" { name: String } => say(
-        format!("Master {name} {}.", dfs_proto::wire::too_old()),
+        format!("{} {}.", titled("Master", &name), dfs_proto::wire::too_old()),
         format!("Stop it, install this build there, and start it with {}.", advice::start("master")),
     ).about(name);
     LearnerSilent LEARNER_SILENT "learner_silent" { name: String } => say(
-        format!("Master {name} is silent, and has no vote."),
+        format!("{} is silent, and has no vote.", titled("Master", &name)),
         format!("Start it with {}, or run `sudo dfs master remove {}`.", advice::start("master"), shell_word(&name)),
     ).about(name);
     VotersShareHost VOTERS_SHARE_HOST "voters_share_host" { address: String } => say(
@@ -163,27 +163,27 @@ problems! {
         "Add a master on another machine with `sudo dfs invite master`, then remove one of these.",
     ).about(address);
     MasterDiskSlow MASTER_DISK_SLOW "master_disk_slow" { name: String, sync_ms: u64 } => say(
-        format!("The disk of master {name} takes {} for a sync.", span(sync_ms)),
+        format!("The disk of {} takes {} for a sync.", titled("master", &name), span(sync_ms)),
         "Check that disk with `sudo dmesg` there, or move the master's data to a disk of its own.",
     ).about(name);
     MasterDiskFull MASTER_DISK_FULL "master_disk_full" { name: String } => say(
-        format!("The disk of master {name} is full."),
+        format!("The disk of {} is full.", titled("master", &name)),
         "Make space on the disk with that master's data; `df -h` there shows it. Or remove files, and pass each path to `sudo dfs forget`.",
     ).about(name);
     TablesDiffer TABLES_DIFFER "tables_differ" { name: String } => say(
-        format!("The tables of master {name} differ from the leader's."),
+        format!("The tables of {} differ from the leader's.", titled("master", &name)),
         format!("Start all masters with {}: the minority then fetches the majority's tables.", advice::start("master")),
     ).about(name);
     SettingsDiffer SETTINGS_DIFFER "settings_differ" { name: String, keys: String } => say(
-        format!("Master {name} and the leader differ in {keys}."),
+        format!("{} and the leader differ in {keys}.", titled("Master", &name)),
         format!("Make master.toml equal on all masters, and restart one at a time with {}.", advice::restart("master")),
     ).about(name);
     ClocksDiffer CLOCKS_DIFFER "clocks_differ" { name: String, gap_ms: u64 } => say(
-        format!("The clocks of master {name} and the leader are {} apart.", span(gap_ms)),
+        format!("The clocks of {} and the leader are {} apart.", titled("master", &name), span(gap_ms)),
         "Run an NTP client on all masters, as with `sudo timedatectl set-ntp true`.",
     ).about(name);
     ClockBehind CLOCK_BEHIND "clock_behind" { name: String, gap_ms: u64 } => say(
-        format!("The clock of master {name} is {} behind earlier changes: it is wrong now, or a clock was wrong then.", span(gap_ms)),
+        format!("The clock of {} is {} behind earlier changes: it is wrong now, or a clock was wrong then.", titled("master", &name), span(gap_ms)),
         "Run `sudo timedatectl set-ntp true` there. If the clock is right, this note ends by itself.",
     ).about(name);
     LocalClockDiffers LOCAL_CLOCK_DIFFERS "local_clock_differs" { gap_ms: u64 } => say(
@@ -199,7 +199,7 @@ problems! {
         "Check the firewall, the MTU with `ip link`, and that master's `advertise`.",
     ).about(address);
     LinkSilent LINK_SILENT "link_silent" { from: String, to: String, address: String } => say(
-        format!("Master {from} cannot reach master {to} at {address}, although {to} runs."),
+        format!("{} cannot reach {} at {address}, although {to} runs.", titled("Master", &from), titled("master", &to)),
         format!("Check the firewalls of both, as with `sudo nft list ruleset`, and the network between {from} and {to}."),
     ).about(format!("{from} {to}"));
     LinkDropsLarge LINK_DROPS_LARGE "link_drops_large" { from: String, to: String } => say(
@@ -207,11 +207,11 @@ problems! {
         format!("Check the MTU of {from}, of {to}, and of the switches and tunnels between them; `ip link` shows a machine's."),
     ).about(format!("{from} {to}"));
     MasterKept MASTER_KEPT "master_kept" { name: String } => say(
-        format!("Only master {name} votes since `dfs master keep`."),
+        format!("Only {} votes since `dfs master keep`.", titled("master", &name)),
         format!("Start the other masters with {}, or add new ones with `sudo dfs invite master`.", advice::start("master")),
     );
     MasterCloned MASTER_CLONED "master_cloned" { name: String, address: String } => say(
-        format!("A clone of master {name} runs at {address}, and is refused."),
+        format!("A clone of {} runs at {address}, and is refused.", titled("master", &name)),
         "Switch the clone off, or run `sudo systemctl disable --now dfs-master` on it. If it replaces a lost original, reboot it.",
     ).about(address);
     LogsLost LOGS_LOST "logs_lost" { newest: String } => say(
@@ -221,7 +221,7 @@ problems! {
     RolledBack ROLLED_BACK "rolled_back" { behind: Option<String>, holder: String, newer: Option<String>, newest: String } => say(
         match behind {
             None => format!("Masters were put back to an earlier state, and have continued without changes that {holder} knows."),
-            Some(own) => format!("Master {own} lacks changes that {holder} knows: it was off, or put back to an earlier state."),
+            Some(own) => format!("{} lacks changes that {holder} knows: it was off, or put back to an earlier state.", titled("Master", &own)),
         },
         match newer {
             Some(machine) => format!("To keep those changes, and lose the ones since the rollback, run on {machine}: sudo dfs master keep"),
@@ -240,7 +240,7 @@ problems! {
         ),
     }.failure();
     MasterFilling MASTER_FILLING "master_filling" { name: String, bytes: u64 } => say(
-        format!("The disk of the master {name} is over 80 % full: its metadata can grow by {}.", show_bytes(bytes)),
+        format!("The disk of {} is over 80 % full: its metadata can grow by {}.", titled("master", &name), show_bytes(bytes)),
         "Enlarge that disk or make space on it. Or remove files, and pass each path to `sudo dfs forget`.",
     );
     ReserveUsed RESERVE_USED "reserve_used" {} => say(
@@ -518,7 +518,7 @@ mod tests {
         u32 = u32::from;
         u64 = u64::from;
         usize = usize::from;
-        String = |_| "x".to_owned();
+        String = |variant| if variant < 2 { "x" } else { "master-2" }.to_owned();
         Vec<u8> = |_| b"x".to_vec();
         MinionId = |_| MinionId(1);
         Starter = |variant| if variant < 2 { Starter::Unit } else { Starter::Fstab };
@@ -550,6 +550,14 @@ mod tests {
             for remedy in [&alarm.remedy, alarm.public_remedy()] {
                 assert!(is_actionable(remedy), "{remedy}");
             }
+        }
+    }
+
+    #[test]
+    fn no_text_calls_a_master_twice_so() {
+        for alarm in Problem::examples(2).into_iter().map(Problem::alarm) {
+            let text = format!("{} {:?}", alarm.what, alarm.label.clause);
+            assert!(!text.contains("aster master"), "{text}");
         }
     }
 

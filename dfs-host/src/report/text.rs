@@ -12,6 +12,14 @@ pub fn count(number: u64, singular: &str) -> String {
     }
 }
 
+/// A master's name after a `title` such as "Master". The names of `dfs up`, such as `master-2`, need none.
+pub fn titled(title: &str, name: &str) -> String {
+    match name.starts_with("master") {
+        true => name.to_owned(),
+        false => format!("{title} {name}"),
+    }
+}
+
 /// `1234567` as `1,234,567`.
 pub fn thousands(number: u64) -> String {
     let digits = number.to_string();

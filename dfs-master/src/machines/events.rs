@@ -4,7 +4,7 @@
 
 use super::{duties, mounts};
 use crate::{leader::Leader, repair::cold};
-use dfs_host::report::{count, kind, moment, span};
+use dfs_host::report::{count, kind, moment, span, titled};
 use dfs_meta::{
     command::MachinesChange,
     machines::News,
@@ -64,14 +64,8 @@ impl Facts {
         }
         let group = leader.member.status();
         for one in &group.masters {
-            let (mut name, place) = (
-                group.name(one),
-                format!("at {}, build {}", one.address, one.build),
-            );
-            // `dfs up` names its masters `master`, `master-2` and so on.
-            if !name.starts_with("master") {
-                name.insert_str(0, "master ");
-            }
+            let name = titled("master", &group.name(one));
+            let place = format!("at {}, build {}", one.address, one.build);
             let state = match (one.silent_ms, one.role) {
                 (Some(_), _) => "is silent".to_owned(),
                 (None, MasterRole::Leader) => {

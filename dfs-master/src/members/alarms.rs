@@ -211,7 +211,7 @@ fn name(status: &GroupStatus, id: u32) -> String {
 
 fn describe_finding(holder: &Holder) -> String {
     match holder {
-        Holder::Master(machine) => format!("master {machine}"),
+        Holder::Master(machine) => dfs_host::report::titled("master", machine),
         Holder::Witness(witness) => witness.clone(),
     }
 }
