@@ -14,21 +14,21 @@ BAR_WIDTH_MAX, PANEL_HEIGHT, HEAD = 200, 104, 64
 SYSTEMS = "dfs", "MooseFS", "GlusterFS"
 # The table, the row and the title of each panel.
 JOBS = [
-    ("seconds on the LAN", "`tar x`", "LAN: unpack 120 small files"),
-    ("seconds on the VPN", "`git status`", "VPN: a first git status"),
-    ("seconds on the LAN", "writing it durably", "LAN: write and sync 128 MB"),
+    ("seconds", "`tar x`", "LAN: unpack 120 small files"),
+    ("seconds", "`git status`", "VPN: a first git status"),
+    ("seconds", "writing it durably", "LAN: write and sync 128 MB"),
     ("transactions", "PostgreSQL, one client", "LAN: one PostgreSQL transaction"),
-    ("seconds on the LAN", "reading the large file", "LAN: read 128 MB"),
+    ("seconds", "reading the large file", "LAN: read 128 MB"),
     ("three mounts on the LAN", "all claim job files", "LAN: each job of a queue that three machines share"),
 ]
 
 
-def seconds(table: str, row: str) -> list[float]:
+def seconds(table: str, row: str, is_vpn: bool) -> list[float]:
     """The time of each system. A rate becomes the mean time of one operation."""
     page = (DOCS / "benchmarks.md").read_text(encoding="utf-8").splitlines()
     lines = itertools.dropwhile(lambda line: not line.startswith(f"| {table}"), page)
     _, _, *figures, _ = next(line for line in lines if line.startswith(f"| {row}")).split("|")
-    numbers = [float(figure.replace(",", "")) for figure in figures]
+    numbers = [float(figure.replace(",", "")) for figure in figures[len(SYSTEMS) * is_vpn :][: len(SYSTEMS)]]
     return numbers if table.startswith("seconds") else [1 / rate for rate in numbers]
 
 
@@ -57,7 +57,8 @@ def chart() -> str:
         text(MARGIN, 32, "The time of six jobs: shorter is better", "title"),
     ]
     for index, (table, row, title) in enumerate(JOBS):
-        shapes += panel(MARGIN + index % 2 * PANEL_WIDTH, HEAD + index // 2 * PANEL_HEIGHT, title, seconds(table, row))
+        times = seconds(table, row, title.startswith("VPN"))
+        shapes += panel(MARGIN + index % 2 * PANEL_WIDTH, HEAD + index // 2 * PANEL_HEIGHT, title, times)
     return "\n".join([*shapes, "</svg>\n"])
 
 

@@ -25,7 +25,8 @@ PARTS = {
     "vpn": ["vpn", str(BENCH / "distant_jobs.py")],
     "together": ["lan", str(BENCH / "together.py"), *MOUNTS, "--keep", "--quick"],
 }
-TITLES = {"lan": "seconds on the LAN", "vpn": "seconds on the VPN", "together": "three mounts on the LAN"}
+# The title of each table, and the parts that stand side by side in it.
+TABLES = {"seconds": ["lan", "vpn"], "three mounts on the LAN": ["together"]}
 
 
 def rivals(part: str) -> list[str]:
@@ -33,15 +34,25 @@ def rivals(part: str) -> list[str]:
     return RIVALS[:1] if part == "together" else RIVALS
 
 
-def table(part: str, dfs: Result, peers: list[Result]) -> str:
-    lines = [line(TITLES[part], "dfs", *(PEERS[peer] for peer in rivals(part))), "|---|" + "--:|" * (len(peers) + 1)]
-    for row, own in dfs.figures.items():
-        cells = (rounded(one.figures[row].value) if row in one.figures else "failed" for one in (dfs, *peers))
-        lines.append(line(LABELS[row] + ("" if own.unit == "s" else f", {own.unit}"), *cells))
+def columns(part: str, dfs: Result, peers: list[Result]) -> dict[str, list[str]]:
+    """The cells of one part by the label of their row. The head has no label."""
+    own = "dfs" if part == "together" else f"{part.upper()}: dfs"
+    rows = {"": [own, *(PEERS[peer] for peer in rivals(part))]}
+    for row, figure in dfs.figures.items():
+        label = LABELS[row] + ("" if figure.unit == "s" else f", {figure.unit}")
+        rows[label] = [rounded(one.figures[row].value) if row in one.figures else "failed" for one in (dfs, *peers)]
     pairs = [(peer, shared_rows([dfs, peer])) for peer in peers]
     for title, average in ("dfs's speed: geometric mean", mean_speed), ("median row", median_speed):
-        lines.append(line(f"**{title}**", "", *(rounded(average(dfs, *pair)) if pair[1] else "" for pair in pairs)))
-    return "\n".join(lines)
+        rows[f"**{title}**"] = ["", *(rounded(average(dfs, *pair)) if pair[1] else "" for pair in pairs)]
+    return rows
+
+
+def table(title: str, parts: list[dict[str, list[str]]]) -> str:
+    def cells(label: str) -> list[str]:
+        return [cell for part in parts for cell in part.get(label, ["failed"] * len(part[""]))]
+
+    head, *rows = (line(label or title, *cells(label)) for label in parts[0])
+    return "\n".join([head, "|---|" + "--:|" * len(cells("")), *rows])
 
 
 def main() -> int:
@@ -69,11 +80,15 @@ def main() -> int:
             sys.exit(f"networks: {path.stem} has no result; another run continues from here")
 
     errors: dict[str, str] = {}
+    measured = {}
     for part in [] if options.only else parts:
         runs = ([Result.load(data / f"{one}-{part}-{n}.json") for n in passes] for one in (DFS, *rivals(part)))
         dfs, *peers = map(median_of, runs)
-        print(f"\n{table(part, dfs, peers)}")
+        measured[part] = columns(part, dfs, peers)
         errors |= dfs.errors
+    for title, wanted in TABLES.items():
+        if present := [measured[part] for part in wanted if part in measured]:
+            print(f"\n{table(title, present)}")
     for row, error in errors.items():
         print(f"networks: dfs failed {row}: {error}", file=sys.stderr)
     return int(bool(errors))

@@ -101,8 +101,8 @@ class Report(unittest.TestCase):
         page = self.page()
         self.assertIn("rows** | % of ext4 | 100 | 50.0 | 50.0 | 10.0 | 5.00 | 5.00 |", page)
         self.assertIn("| **Median row** | % of ext4 | 100 | 25.0 | 50.0 | 10.0 | 5.00 | 2.50 |", page)
-        table = networks.table("vpn", self.dfs, self.peers)
-        self.assertIn("geometric mean** |  | 5.00 | 10.0 |", table)
+        table = networks.table("seconds", [networks.columns(part, self.dfs, self.peers) for part in ("lan", "vpn")])
+        self.assertIn("geometric mean** |  | 5.00 | 10.0 |  | 5.00 | 10.0 |", table)
         self.assertIn("median row** |  | 2.50 | 5.00 |", table)
 
     def test_bars_are_proportional_to_speed(self) -> None:
