@@ -27,7 +27,7 @@ fn defined() -> Defaults {
     all
 }
 
-/// The cells of a page's first table, without its head.
+/// The cells of a text's first table, without its head.
 fn rows(page: &str) -> impl Iterator<Item = Vec<&str>> {
     let table = page.lines().skip_while(|line| !line.starts_with('|'));
     let rows = table.take_while(|line| line.starts_with('|')).skip(2);
@@ -41,10 +41,13 @@ fn quoted(cell: &str) -> Option<String> {
 #[test]
 fn the_table_of_settings_has_every_key_with_its_default() {
     let mut documented = Defaults::new();
-    for row in rows(include_str!("../../../../docs/reference/settings.md")) {
-        for daemon in row[0].split(", ") {
-            let key = (daemon.to_owned(), quoted(row[1]).expect("a key"));
-            documented.insert(key, quoted(row[2]));
+    for section in include_str!("../../../../docs/reference/settings.md").split("\n## ") {
+        let title = section.lines().next().expect("a title").to_lowercase();
+        for row in rows(section) {
+            for daemon in title.split([' ', ',']).filter(|word| word.starts_with('m')) {
+                let key = (daemon.to_owned(), quoted(row[0]).expect("a key"));
+                documented.insert(key, quoted(row[1]));
+            }
         }
     }
     for (key, default) in defined() {
