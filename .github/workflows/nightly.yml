@@ -1,4 +1,4 @@
-# Runs one of four long suites each night, in turns. docs/testing.md describes them, and how to repeat a failure.
+# Runs one of four long suites each night, in turns. tests/README.md describes them, and how to repeat a failure.
 name: Nightly
 
 on:

@@ -7,6 +7,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 // Leases and sessions.
 
+/// Shorter than a session, so that a frozen reader delays other mounts only briefly, and is not fenced.
 const LEASE: Duration = Duration::from_secs(8);
 const SESSION: Duration = Duration::from_secs(30);
 const SHORT_LEASE: Duration = Duration::from_secs(2);

@@ -4,6 +4,9 @@
 //! for mutual TLS. A minion serves a block only for a [`Capability`].
 //!
 //! Certificates prove a name and never expire. The master's table of identities decides on access.
+//! Short-lived certificates would lock out a machine that was off or has a wrong clock, and a stolen laptop
+//! needs a revocation anyway. The price is that a minion without a master stops serving, and a restored master
+//! distrusts its table. Callers on a daemon's Unix socket need no key, because they can read its disk.
 
 mod authority;
 mod capability;

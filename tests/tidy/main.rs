@@ -197,7 +197,7 @@ fn unsafe_stands_only_in_named_files() {
 
 #[test]
 fn unsafe_features_of_openraft_are_not_used() {
-    // G2 and G10 of docs/internals/masters.md.
+    // G2 and G10 of dfs-master/src/raft/mod.rs.
     let banned = [
         "install_full_snapshot",
         "LeaseRead",
@@ -244,13 +244,26 @@ fn replaceable_crates_stay_behind_their_facades() {
 
 #[test]
 fn promises_name_their_tests() {
-    let sources = sources();
-    let files = ["docs/reference/semantics.md", "docs/testing.md"];
-    none((files.iter().flat_map(|file| badly_promised(file, &sources))).collect());
+    let (page, file) = ("docs/reference/semantics.md", "tests/promises.md");
+    let [promises, text] =
+        [page, file].map(|path| fs::read_to_string(top().join(path)).expect("is there"));
+    let mut findings = badly_promised((file, &text), &sources());
+    for heading in promises.lines().filter(|line| line.starts_with("### ")) {
+        if !text.lines().any(|line| line == heading) {
+            findings.push(format!(
+                "{file} lacks \"{heading}\": add it, with its tests"
+            ));
+        }
+    }
+    for title in text.lines().filter_map(|line| line.strip_prefix("### ")) {
+        if !promises.contains(&format!("## {title}\n")) {
+            findings.push(format!("{file}: \"{title}\" is no heading of {page}"));
+        }
+    }
+    none(findings);
 }
 
-fn badly_promised(file: &str, sources: &[Source]) -> Vec<String> {
-    let text = fs::read_to_string(top().join(file)).expect("is there");
+fn badly_promised((file, text): (&str, &str), sources: &[Source]) -> Vec<String> {
     let tests: Vec<&str> = sources.iter().flat_map(words::functions).collect();
     let (mut findings, mut promise) = (Vec::new(), None);
     for (at, line) in text.lines().enumerate() {

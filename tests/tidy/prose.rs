@@ -129,7 +129,7 @@ fn all_prose(sources: &[Source]) -> Vec<Line> {
     lines
 }
 
-/// The path and text of each document in the repository root and below docs/.
+/// The path and text of each document in the repository root, below docs/ and directly in tests/.
 fn documents() -> Vec<(String, String)> {
     let (mut found, mut folders) = (Vec::new(), vec![String::new()]);
     while let Some(folder) = folders.pop() {
@@ -139,7 +139,7 @@ fn documents() -> Vec<(String, String)> {
             if path.ends_with(".md") {
                 let text = fs::read_to_string(entry.path()).expect("a document is UTF-8");
                 found.push((path, text));
-            } else if path.starts_with("docs") && entry.path().is_dir() {
+            } else if (path.starts_with("docs") || path == "tests") && entry.path().is_dir() {
                 folders.push(format!("{path}/"));
             }
         }

@@ -3,6 +3,8 @@
 //! A cluster that returns to an image of its disks or memory repeats block ids, offsets, inode ids and
 //! data versions with other bytes. It does not repeat the nanosecond of a change. A tag therefore
 //! covers the file's ctime, and also the extent's position, because a gather moves bytes without a change.
+//!
+//! Each extent has a file `FILESYSTEM/BLOCK-TAG`. Whole files are evicted by their last use.
 
 mod folder;
 

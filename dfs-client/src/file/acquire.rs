@@ -2,6 +2,8 @@
 //!
 //! A caller reports each request that an acquisition would have saved. Nothing depends on the outcome:
 //! without a lease, the caller makes its request.
+//!
+//! Each inode has its own lease. One for a whole subtree would miss hard links and file handles.
 
 use crate::{
     error::Error,

@@ -3,6 +3,8 @@
 //! A small read needs no message and no other thread: it polls a fast disk briefly. A large one waits in
 //! a blocking thread. Both leave the range to a hedged read if the disk is slow. That read also finds
 //! and reports any damage.
+//!
+//! FUSE passthrough cannot do this job: a block file interleaves many files, and the kernel would skip the checksums.
 
 use crate::link::Minions;
 use bytes::Bytes;

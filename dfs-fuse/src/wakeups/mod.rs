@@ -8,6 +8,10 @@
 //! - it runs on the program's processor.
 //!
 //! None of this changes a reply. Concurrent programs end the streak, and get all threads.
+//!
+//! A wakeup takes 30 to 60 µs in some virtual machines, and failed polls at most a sixteenth of the time. A mount
+//! in a container cannot distinguish outside programs, so they gain nothing. FUSE over io_uring has a queue for
+//! each processor instead, but kernels disable it by default, and fuser lacks it.
 
 mod streak;
 mod threads;

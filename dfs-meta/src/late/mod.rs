@@ -2,6 +2,8 @@
 //!
 //! `check` finds the prefix that may apply, and `change` applies it. `plan` turns the other changes
 //! into files for their writers, and `aside` stores those.
+//!
+//! Nothing is merged, because a file system cannot know what a merge means to a program.
 
 mod aside;
 mod base;

@@ -2,6 +2,7 @@
 //!
 //! A batch may use only the session's leased ids, and modify only inodes that the session holds
 //! for write-behind. Any refusal drops the whole batch, so the tables always hold a prefix (W3).
+//! Skipping only the refused change could rename an empty file over a good one.
 
 use super::operate;
 use crate::namespace::outbox;

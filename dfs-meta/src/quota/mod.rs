@@ -2,7 +2,8 @@
 //!
 //! Each inode stores the quota that it is charged to (`InodeRow::quota`): its parent's, unless it
 //! is a directory with its own. A quota's usage includes that of nested quotas. A change thus
-//! updates one row per enclosing quota, whatever the size of the subtree.
+//! updates one row per enclosing quota, whatever the size of the subtree. Sums in every directory,
+//! as in CephFS, would cost a row for each level, and scans would make the limits neither hard nor exact.
 //!
 //! **The invariant.** An entry is charged to its directory's quota, or the directory has an
 //! [`UncountedRow`]. Entries after that row's cursor still await propagation. Namespace operations

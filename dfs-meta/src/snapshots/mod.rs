@@ -2,6 +2,17 @@
 //!
 //! The transaction saves the versions (`tables/txn/transaction.rs`), and `tables/snapshot.rs` reads them. The
 //! invariants are H1 to H11.
+//!
+//! A change saves the old row only if a retained snapshot has it, so a short-lived file costs nothing. The version
+//! records when it ended, and by which command: times alone do not distinguish `rm` from a database that removes its journal.
+//! Listing rows have no versions, so a snapshot lists a directory only by name.
+//!
+//! | alternative | reason against it |
+//! |---|---|
+//! | a copy-on-write tree | Each touched page costs 4 KiB, and frozen pages name blocks that compaction moves. |
+//! | a trash directory | It has no overwritten files, and no earlier state of a tree. |
+//! | a version of every change | Temporary files and each write of a database would cost space. |
+//! | retention by directory | Each write must find its rule, and moves break snapshots. |
 
 mod change;
 pub mod diff;

@@ -1,4 +1,7 @@
 //! Packs pieces into frames and shards, and unpacks them. Pure, and too slow for an async thread.
+//!
+//! The decoder returns wrong bytes for swapped indexes, without an error. The output of zstd may differ between
+//! versions, so a shard is rebuilt from shards, and never by compressing again.
 
 use super::manifest::{COLUMN_BYTES, FRAME_BYTES, Fields, Frame, Located, Manifest};
 use bytes::Bytes;

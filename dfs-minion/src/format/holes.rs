@@ -18,6 +18,9 @@
 //! A read of a punched range returns `Gone`. If the list is missing or damaged, the zeroed pieces fail their
 //! checksums and the replica counts as damaged. The minion deletes a list after its block, and removes any list
 //! without a block.
+//!
+//! Flags in the piece headers would retain 64 bytes of every 4 KiB, so no disk block would be freed. A footer
+//! that is replaced in place could tear.
 
 use super::{FORMAT_VERSION, is_possible};
 use bytes::{Buf, BufMut};

@@ -1,4 +1,4 @@
-//! Checks the golden bytes in docs/internals/protocol.md against the encoder and decoder.
+//! Checks the bytes in golden.txt against the encoder and decoder.
 
 use bytes::Bytes;
 use dfs_proto::{
@@ -26,11 +26,9 @@ type Requests = Framed<Response<MinionResponse>, ClientMessage<MinionRequest>>;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The lines `name: hex` of the blocks marked `golden`.
+/// The lines `name: hex` of golden.txt.
 fn golden() -> BTreeMap<String, Vec<u8>> {
-    let text = include_str!("../../../docs/internals/protocol.md");
-    let blocks = text.split("```golden\n").skip(1);
-    let lines = blocks.flat_map(|block| block.split("```").next().unwrap_or("").lines());
+    let lines = include_str!("golden.txt").lines();
     let bytes = |hex: &str| {
         let digits: Vec<u8> = hex.bytes().filter(|b| *b != b' ').collect();
         let pairs = digits
@@ -54,7 +52,7 @@ fn same(name: &str, bytes: &[u8]) {
     assert_eq!(
         golden().get(name).map(|bytes| hex(bytes)),
         Some(hex(bytes)),
-        "docs/internals/protocol.md: {name}"
+        "golden.txt: {name}"
     );
 }
 

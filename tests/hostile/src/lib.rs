@@ -2,7 +2,7 @@
 //!
 //! Each parser is wrapped in a function from bytes to a verdict, which asserts the invariants of
 //! accepted input. The same function is a cargo-fuzz target (fuzz/). Failing inputs are stored in
-//! fuzz/found and replayed here. See docs/testing.md.
+//! fuzz/found and replayed here. See tests/README.md.
 
 mod allocator;
 mod mutate;

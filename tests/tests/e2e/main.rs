@@ -2,7 +2,7 @@
 //! docs/reference/failures.md.
 //!
 //! A module named `alone`, `waiting` or `as_root` tells the runner how to treat its tests; see
-//! docs/testing.md.
+//! tests/README.md.
 
 mod client_cluster;
 mod cold;

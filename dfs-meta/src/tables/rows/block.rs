@@ -102,7 +102,8 @@ pub struct BlockRow {
     pub placement: u32,
     /// The life cycle state.
     pub state: BlockState,
-    /// Bytes known to be synced on every replica that is not lost.
+    /// Bytes known to be synced on every replica that is not lost. An extent that ends above this is unsynced (D3).
+    /// One sync thus covers all files in the block, but a slow replica holds them all back until the seal.
     pub synced: u32,
     /// The number of punch decisions. After the first, the writer cannot commit more of the block.
     pub punched: u32,

@@ -10,6 +10,9 @@
 //!
 //! A reader sees these layers as one map ([`merge`]). A crash loses the in-memory layers, which
 //! the log restores. Only `lmdb.rs` calls the storage engine.
+//!
+//! On one workload, this design had faster lookups than redb, RocksDB and fjall, because it needs no lock and
+//! no copy. It also opens in milliseconds. Revisit it if the tables far exceed the memory and cold lookups dominate.
 
 mod base;
 mod cut;
