@@ -13,6 +13,8 @@
 //! entries at a time. Once no such row remains, every directory is charged correctly. An inode that
 //! already had links on both sides of a new boundary is charged to one side.
 //!
+//! If several groups of masters ever share the namespace, a quota must belong to one, or be lent out in parts.
+//!
 //! [`step`]: crate::policy::inherit::step
 //! [`UncountedRow`]: crate::tables::rows::UncountedRow
 

@@ -1,4 +1,6 @@
 //! Tracks a file's write lease. Leases are numbered, because a recall may overtake its grant. Pure.
+//!
+//! The session then waits for the grant and performs one write, so every claim makes progress under contention.
 
 use std::time::Duration;
 

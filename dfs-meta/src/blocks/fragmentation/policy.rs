@@ -47,8 +47,8 @@ pub fn is_worth_punch(kept: u32, gain: u32) -> bool {
 
 /// Whether a block of `length` bytes is worth compacting, given its live and punched bytes.
 ///
-/// With a third dead, compaction writes two bytes for each that it frees. A file that is overwritten at random
-/// then takes 1.2 times its size on average.
+/// A compaction makes mounts locate the files' data again. Small blocks of short sessions can accumulate,
+/// each with fewer dead bytes than the minimum.
 pub fn is_wasteful(length: u32, live: u32, punched: u32) -> bool {
     let kept = u64::from(length.saturating_sub(punched));
     let waste = kept.saturating_sub(u64::from(live));
