@@ -31,6 +31,14 @@ def job_queue(at: Meter, count: int, user: int = 0) -> None:
     check(not os.listdir(f"{at.far}/todo") + os.listdir(f"{at.far}/taken"), "jobs remain")
 
 
+def one_directory(at: Meter, count: int) -> None:
+    def work(number: int) -> None:
+        for index in range(count):
+            put(f"{number}-{index}", body(index))
+    at.measure(3 * count, work, at.dirs)
+    check(len(os.listdir(at.far)) == 3 * count, "files are missing")
+
+
 def maildir(at: Meter, count: int) -> None:
     def work(number: int) -> None:
         for index in range(count):
@@ -167,6 +175,7 @@ JOBS: dict[str, tuple[Callable[[Meter, int], None], str, int]] = {
     "idle": (lambda at, seconds: at.measure(seconds, lambda _: time.sleep(seconds), [at.far]), "second", 2),
     "job_queue": (job_queue, "job", 150),
     "queue_not_owner": (partial(job_queue, user=1000), "job", 100),
+    "one_directory": (one_directory, "file", 200),
     "maildir": (maildir, "mail", 100),
     "locked_counter": (locked_counter, "update", 70),
     "stat_shared": (stat_shared, "stat", 1000),

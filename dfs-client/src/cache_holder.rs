@@ -16,6 +16,12 @@ pub trait CacheHolder: Send + Sync + fmt::Debug {
     /// again, so that no access is denied on stale ownership.
     fn forget(&self, recalls: Vec<Recall>, places: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()>;
 
+    /// Announces that another client changes names in a directory. Returns whether the holder wants to
+    /// drop its other names there now, through [`CacheHolder::forget_names`].
+    fn note_shared(&self, _: InodeId) -> bool {
+        false
+    }
+
     /// Waits briefly for the requests in flight on a file to complete.
     fn settle(&self, inode: InodeId) -> BoxFuture<'static, ()>;
 

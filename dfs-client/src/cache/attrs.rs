@@ -252,11 +252,16 @@ impl Attrs {
     /// Adds the cached names to each recall of a whole directory.
     pub(crate) fn add_names(&self, recalls: &mut [Recall]) {
         for recall in recalls.iter_mut().filter(|recall| recall.whole) {
-            let (names, evicted) = (self.names.lock(), self.evicted.lock());
-            let evicted = evicted.iter().filter(|(parent, _)| *parent == recall.inode);
-            let all = names.of(recall.inode).chain(evicted.map(|(_, name)| name));
-            recall.names.extend(all.cloned());
+            recall.names.extend(self.names_in(recall.inode));
         }
+    }
+
+    /// The names of a directory that the cache holder may have.
+    pub(crate) fn names_in(&self, directory: InodeId) -> Vec<Name> {
+        let (names, evicted) = (self.names.lock(), self.evicted.lock());
+        let evicted = evicted.iter().filter(|(parent, _)| *parent == directory);
+        let all = names.of(directory).chain(evicted.map(|(_, name)| name));
+        all.cloned().collect()
     }
 
     /// Drops the names and attributes that have long expired, so that files that come and go fill no memory.

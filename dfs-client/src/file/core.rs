@@ -208,7 +208,16 @@ impl Core {
             self.attrs.add_names(&mut recalls);
         }
         recalls.retain(|recall| !with_bytes.contains(&recall.inode));
-        self.cache_holder.forget(recalls, places)
+        let holder = self.cache_holder.clone();
+        let of_names = (recalls.iter()).filter(|one| !one.whole && !one.names.is_empty());
+        let shared = of_names.filter(|one| holder.note_shared(one.inode));
+        let rest = Vec::from_iter(shared.map(|one| (one.inode, self.attrs.names_in(one.inode))));
+        let forgotten = holder.forget(recalls, places);
+        async move {
+            forgotten.await;
+            // A recall of the whole directory may follow, while a change of this client locks it.
+            (rest.into_iter()).for_each(|(directory, names)| holder.forget_names(directory, names));
+        }
     }
 
     /// Reports the lost changes of `inode` to a handle, after a sync.

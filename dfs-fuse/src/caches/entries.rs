@@ -137,9 +137,11 @@ impl Entries {
         self.cached.extend(hash(parent, name), until, now);
     }
 
-    /// Records that another mount changes names in a directory.
-    pub(super) fn note_shared(&mut self, directory: InodeId, now: Instant) {
+    /// Records that another mount changes names in a directory. Returns whether that is new.
+    pub(super) fn note_shared(&mut self, directory: InodeId, now: Instant) -> bool {
+        let is_new = self.shared.get(&directory, now).is_none();
         self.shared.extend(directory, now + SHARED_FOR, now);
+        is_new
     }
 
     /// Treats every directory as shared. Mounts that remove one tree together would otherwise meet in each.
@@ -164,7 +166,7 @@ mod tests {
         let shared = [Duration::ZERO, Duration::ZERO, SHARED_TIMEOUT];
         assert_eq!(timeouts(&entries, 7, now), [Duration::ZERO; 3]);
         entries.can_expire = true;
-        entries.note_shared(InodeId(7), now);
+        assert!(entries.note_shared(InodeId(7), now) && !entries.note_shared(InodeId(7), now));
         assert_eq!(timeouts(&entries, 7, now), shared);
         assert_eq!(timeouts(&entries, 8, now), [TIMEOUT_MAX; 3]);
         entries.note_all_shared(now);

@@ -239,6 +239,11 @@ impl CacheHolder for Invalidator {
         })
     }
 
+    fn note_shared(&self, directory: InodeId) -> bool {
+        let entries = &mut self.shared.recent.lock().entries;
+        entries.note_shared(directory, Instant::now())
+    }
+
     fn settle(&self, inode: InodeId) -> BoxFuture<'static, ()> {
         let looks = self.shared.looks.clone();
         Box::pin(async move { looks.settle(inode).await })

@@ -47,6 +47,10 @@ const WHOLE_EVERY: u8 = 64;
 /// start a job together change a directory in a burst, and then only pass through it.
 const HEAT_TIME: Duration = Duration::from_secs(2);
 const HEAT_PAUSE: Duration = Duration::from_millis(250);
+/// How long sessions take turns in a directory before all its names are recalled. Each kernel locks the
+/// directory during its own change, so such recalls would wait for each other until the names time out.
+/// The mounts use this time to expire their names between two changes.
+const TURNS_SETTLE: Duration = Duration::from_millis(100);
 
 /// The owner of changes whose reply goes to no session.
 pub(super) const NO_SESSION: SessionId = SessionId(0);
@@ -139,6 +143,8 @@ struct Held {
     hot_until: Duration,
     /// The last query or change by another session than the last changer.
     contended: Option<Duration>,
+    /// The first and the last time that the changer changed, without a pause of [`HEAT_TIME`].
+    turns: Option<(Duration, Duration)>,
 }
 
 /// The leases.
@@ -175,6 +181,19 @@ impl Held {
             && self.changers.is_empty()
             && self.pins == 0
             && self.quick_recalls == 0
+    }
+
+    /// Records the session of a change that begins.
+    fn note_changer(&mut self, session: SessionId, now: Duration) {
+        if self.last_changer == Some(session) {
+            return;
+        }
+        self.generation += 1;
+        self.contended = self.last_changer.replace(session).map(|_| now);
+        if self.contended.is_some() {
+            let recent = self.turns.filter(|(_, last)| now < *last + HEAT_TIME);
+            self.turns = Some((recent.map_or(now, |(first, _)| first), now));
+        }
     }
 
     /// Counts a change of a directory that needs recalls. Returns whether they end the leases.
@@ -376,10 +395,7 @@ impl Leases {
             let holds = others.contains(&session);
             others.retain(|one| *one != session);
             let held = self.shard(inode).entry(inode).or_default();
-            if held.last_changer != Some(session) {
-                held.contended = held.last_changer.replace(session).map(|_| now);
-                held.generation += 1;
-            }
+            held.note_changer(session, now);
             let foreign = held.is_changed_by_others(session);
             // Another answer may have ended its lease, while the first change still waits for it.
             let is_recalled = holds || held.recalled_from.iter().any(|(one, _)| *one == session);
@@ -391,7 +407,8 @@ impl Leases {
             if is_hot {
                 held.hot_until = (now + HEAT_PAUSE).min(held.recalled + HEAT_TIME);
             }
-            let whole = directory && (is_due || is_hot);
+            let has_settled = (held.turns).is_none_or(|(first, _)| now >= first + TURNS_SETTLE);
+            let whole = directory && has_settled && (is_due || is_hot);
             let recall = Recall {
                 inode,
                 names: one.names,

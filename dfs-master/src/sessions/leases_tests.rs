@@ -109,6 +109,21 @@ fn a_name_change_recalls_only_that_name() {
 }
 
 #[test]
+fn sessions_that_begin_to_take_turns_get_time_to_expire_their_names() {
+    let mut leases = Leases::of(0);
+    for start in [at(1), at(20)] {
+        assert!(lent(&mut leases, A, [DIR], start) && lent(&mut leases, B, [DIR], start));
+        let turns = (0..2000).step_by(10).map(Duration::from_millis);
+        let whole = turns.zip([A, B].repeat(100)).find(|&(passed, session)| {
+            let begun = leases.begin(session, entry("x"), start + passed);
+            leases.end(&begun, true, start + passed);
+            begun.recalls.iter().any(|(_, recall)| recall.whole)
+        });
+        assert!(whole.is_some_and(|(passed, _)| passed >= TURNS_SETTLE));
+    }
+}
+
+#[test]
 fn a_contended_directory_is_not_leased_for_a_while() {
     let mut leases = Leases::of(0);
     let mut whole = 0;

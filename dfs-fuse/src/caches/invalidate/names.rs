@@ -181,10 +181,6 @@ impl Invalidator {
     }
 
     pub(super) fn note_recall(&self, recall: &Recall) {
-        if !recall.whole && !recall.names.is_empty() {
-            let entries = &mut self.shared.recent.lock().entries;
-            entries.note_shared(recall.inode, Instant::now());
-        }
         if self.places().recall(recall) {
             self.shared.moving.notify_one();
         }

@@ -25,7 +25,7 @@ async fn queue() -> (Tapped, [Dfs; 2], InodeId) {
     let tapped = Tapped::simulated().await;
     let clients = [tapped.client().await, tapped.client().await];
     let producers = [tapped.client().await, tapped.client().await];
-    let queue = mkdir(&clients[0], InodeId::ROOT, "queue").await.unwrap();
+    let queue = mkdir(&producers[0], InodeId::ROOT, "queue").await.unwrap();
     for (number, dfs) in producers.iter().cycle().take(20).enumerate() {
         let text = number.to_string();
         put(dfs, queue, &text, text.as_bytes()).await.unwrap();

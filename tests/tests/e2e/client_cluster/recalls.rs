@@ -44,6 +44,8 @@ struct Kernel {
     name_recalls: tokio::sync::Notify,
     /// The names that a full invalidation has begun to expire.
     expiring: Mutex<Vec<(InodeId, Name)>>,
+    /// The names that it was told to drop without a recall.
+    dropped: Mutex<Vec<Name>>,
 }
 
 impl CacheHolder for Kernel {
@@ -109,7 +111,13 @@ impl CacheHolder for Kernel {
 
     fn begins_anew(&self, _: InodeId) {}
 
-    fn forget_name(&self, _: InodeId, _: &Name) {}
+    fn note_shared(&self, _: InodeId) -> bool {
+        true
+    }
+
+    fn forget_name(&self, _: InodeId, name: &Name) {
+        self.dropped.lock().push(name.clone());
+    }
 }
 
 async fn pass(time: Duration) {
@@ -124,6 +132,17 @@ async fn connect(cluster: &Tapped, operation_timeout: Duration) -> (Dfs, Arc<Ker
     let kernel = Arc::new(Kernel::default());
     let dfs = Dfs::connect_for(settings, cluster.cluster.clock.clone(), kernel.clone());
     (dfs.await.unwrap(), kernel)
+}
+
+#[tokio::test]
+async fn the_kernel_drops_all_names_of_a_directory_in_which_another_client_begins_to_work() {
+    let cluster = Tapped::simulated().await;
+    let (ours, kernel) = connect(&cluster, 60 * SECOND).await;
+    let (theirs, root) = (cluster.client().await, InodeId::ROOT);
+    mkdir(&ours, root, "ours").await.unwrap();
+    assert!(kernel.dropped.lock().is_empty());
+    mkdir(&theirs, root, "theirs").await.unwrap();
+    assert!(kernel.dropped.lock().contains(&name("ours")));
 }
 
 #[tokio::test]
