@@ -1,4 +1,4 @@
-# Builds the packages of a tag such as v0.6.0, and publishes them with the image and the chart.
+# Builds the packages of a tag such as v0.7.0, and publishes them with the image and the chart.
 # GitHub Pages receives the manual, the apt repository and the wheels. CONTRIBUTING.md lists the required settings.
 name: Release
 

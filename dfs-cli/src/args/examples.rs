@@ -210,7 +210,7 @@ pub(crate) const EXAMPLES: &[Example] = &[
         "Remove files that were set aside.",
     ),
     (
-        "sudo dfs kubernetes --image registry.example/dfs:0.6.0",
+        "sudo dfs kubernetes --image registry.example/dfs:0.7.0",
         "Print the driver's manifests.",
     ),
     (
