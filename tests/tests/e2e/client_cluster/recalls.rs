@@ -44,7 +44,7 @@ struct Kernel {
     name_recalls: tokio::sync::Notify,
     /// The names that a full invalidation has begun to expire.
     expiring: Mutex<Vec<(InodeId, Name)>>,
-    /// The names that it was told to drop without a recall.
+    /// The names that the client has dropped from it without a recall.
     dropped: Mutex<Vec<Name>>,
 }
 
